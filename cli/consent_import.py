@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import click
-from msgspec.structs import replace
+from msgspec import structs
 
 from cli.client import Json, part_of
 from cli.command import Verb
@@ -111,9 +111,9 @@ def _read_document(
     tree = tagged(stated.call)
     exclusion = stated.exclusion
     if exclusion is not None:
-        exclusion = replace(exclusion, provision=tagged(exclusion))
+        exclusion = structs.replace(exclusion, provision=tagged(exclusion))
     return dataclasses.replace(
-        stated, call=replace(stated.call, provision=tree), exclusion=exclusion, left_out=tuple(left_out)
+        stated, call=structs.replace(stated.call, provision=tree), exclusion=exclusion, left_out=tuple(left_out)
     )
 
 

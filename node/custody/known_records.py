@@ -19,7 +19,7 @@ from typing import Any
 
 import msgspec
 import trio
-from msgspec.structs import replace
+from msgspec import structs
 
 from node.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, acts_for
 from node.contracts.record_state import load_holders, load_kinds, load_versions
@@ -160,7 +160,7 @@ class KnownRecords:
         """
         if known.facts:
             own = self.data_keys.digest(RECORD_URN + Thing.RECORD.id(version))
-            known = replace(known, facts=replace(known.facts, names=known.facts.names | {own}))
+            known = structs.replace(known, facts=structs.replace(known.facts, names=known.facts.names | {own}))
         self.data_keys.keep_known(FACTS + version, msgspec.msgpack.encode(known))
         if listed := self._indexes.get(known.patient):
             listed.add(version, known)

@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Any, Literal
 
 import msgspec
-from msgspec.structs import replace
+from msgspec import structs
 
 from node.fhir.classification import PEOPLE_AND_PLACES, is_withdrawn
 from node.fhir.clinical_dates import values_at
@@ -144,7 +144,7 @@ def facts_in(content: bytes, resource: Json | None, system: str = "", url: str =
     facts = facts_of(resource, system, url)
     # A Composition that was converted from XML, above all from CDA, does not have everything that the document says.
     is_converted = facts.type == "Composition" and is_markup(content)
-    return replace(facts, content=begin_digest(content).hexdigest()) if is_converted else facts
+    return structs.replace(facts, content=begin_digest(content).hexdigest()) if is_converted else facts
 
 
 def facts_of(resource: Json, system: str = "", url: str = "") -> Facts:
@@ -218,7 +218,7 @@ def linked(facts: Facts, records: Mapping[str, str], *, has_own_names: bool = Fa
         return "" if name not in records and is_passing and _UUID.search(name) else named(name)
 
     medicines = _set(*(f"{RECORD_URN}|{each}" for each in (facts.medicine, named(facts.medicine)) if each))
-    return replace(
+    return structs.replace(
         facts,
         links=_set(_hash([*map(compared, facts.references)]), *(() if has_own_names else facts.links)),
         codes=facts.codes | medicines,
@@ -239,11 +239,11 @@ def keyed(facts: Facts, digest: Callable[[str], str]) -> Facts:
     sets = ("holds", "links", "numbers", "names", "claims", "codes", "systems", "words")
     relations = ("replaces", "parts", "wholes", "follows")
     specimen, site, method = map(one, facts.where)
-    return replace(
+    return structs.replace(
         facts,
         **{name: frozenset(map(digest, texts)) for name in (*sets, *relations) if (texts := getattr(facts, name))},
         **{name: one(getattr(facts, name)) for name in ("content", "day", "moment", "value")},
-        address=replace(facts.address, name=one(facts.address.name)),
+        address=structs.replace(facts.address, name=one(facts.address.name)),
         where=(specimen, site, method),
         references=(),
         medicine="",
