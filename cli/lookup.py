@@ -19,7 +19,7 @@ from storage.schema.block import CERTIFICATE, HEADER, RESULT
 from storage.schema.codec import DecodeError, encode
 from storage.schema.codes import ROLES
 from storage.schema.genesis import Genesis
-from storage.schema.state_receipt import (
+from storage.schema.receipt import (
     STATE_PROOF,
     STATE_RECEIPT_VERSION,
     StateProven,

@@ -28,8 +28,15 @@ from storage.schema.erasure_certificate import CERTIFICATE_BYTES_MAX, is_erasure
 from storage.schema.genesis import GENESIS_BYTES_MAX, GenesisError, load_file
 from storage.schema.members import EquivocationProven, Evidence
 from storage.schema.product_state import PRODUCT_PROOF_BYTES_MAX, ProvenPack, is_product_proof, verify_product_proof
-from storage.schema.receipt import Proven, ReceiptError, verify_receipt
-from storage.schema.state_receipt import STATE_KEY_BYTES_MAX, StateProven, is_state_receipt, verify_state_receipt
+from storage.schema.receipt import (
+    STATE_KEY_BYTES_MAX,
+    Proven,
+    ReceiptError,
+    StateProven,
+    is_state_receipt,
+    verify_receipt,
+    verify_state_receipt,
+)
 from storage.schema.study import SEALED_SINCE
 from storage.schema.things import Thing
 

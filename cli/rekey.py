@@ -29,8 +29,7 @@ from node.config import Home, load_config
 from node.keys.keyfile import KeyFile, KeyFileMissingError, create_key_file, load_key_file, new_secrets
 from storage.schema.epochs import EPOCHS_BYTES_MAX, EpochError, load_epochs
 from storage.schema.members import KeysReplaced, ReplaceKeys, ValidatorsChanged
-from storage.schema.receipt import ReceiptError
-from storage.schema.state_receipt import STATE_RECEIPT_BYTES_MAX, verify_state_receipt
+from storage.schema.receipt import STATE_RECEIPT_BYTES_MAX, ReceiptError, verify_state_receipt
 
 _KINDS = ("node", "service", "encryption")
 _LOOK_EVERY_S = 0.1

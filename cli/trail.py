@@ -40,8 +40,8 @@ from cli.trail_forms import (
 )
 from cli.trail_proof import VerifiedTrail, verify_trail
 from node.fhir.trail import bundle
+from storage.schema.block import Event
 from storage.schema.codes import CATEGORIES, PURPOSES
-from storage.schema.events import Event
 from storage.schema.things import Thing
 from storage.schema.transaction import METHODS
 

@@ -209,7 +209,7 @@ def _epoch_key(epoch: int) -> bytes:
 #
 # All entries follow from the blocks and are written in the same batches. ``storage.integrity`` compares them with the
 # blocks. The value of an entry in a patient's trail is its mark: the head of the trail before that outcome. Other
-# entries of trails are empty, and so are those of blocks that this node did not execute (``storage.trail``).
+# entries of trails are empty, and so are those of blocks that this node did not execute (``storage.ledger``).
 
 
 Place = tuple[int, int]

@@ -27,7 +27,7 @@ from node.api.problems import RETRY_AFTER_S, ProblemError, hint_of
 from node.contracts.entries import Patient, Practitioner
 from node.contracts.signers import load_speaker, validity
 from node.keys.did import parse_did
-from storage.schema.state_table import StateReader
+from storage.schema.declaring import StateReader
 
 AGE_S_MAX = 60
 CLOCK_SKEW_S_MAX = 30

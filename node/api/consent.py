@@ -51,8 +51,8 @@ from node.views.consent import (
 )
 from node.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX, Shown
 from storage.schema.codec import DecodeError
+from storage.schema.declaring import StateReader
 from storage.schema.refusals import REFUSALS
-from storage.schema.state_table import StateReader
 from storage.schema.things import Thing, consent_or_exclusion
 from storage.schema.transaction import METHODS
 

@@ -39,8 +39,8 @@ from node.views.patients import list_recent, page_of_patients, show_named, show_
 from node.views.people import list_practitioners, show_moved, show_new_key, show_person
 from node.views.rendering import LIST_LENGTH_MAX, show_id, show_time_ms
 from storage.schema.codec import DecodeError
+from storage.schema.declaring import StateReader
 from storage.schema.people import AppointGuardian
-from storage.schema.state_table import StateReader
 from storage.schema.transaction import decode_transaction, encode_envelope, sign_body
 
 # --- Who people are, and whose patients -------------------------------------------------------------------------------

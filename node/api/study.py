@@ -26,8 +26,8 @@ from node.views.study import (
     show_study,
 )
 from storage.schema.codec import encode
+from storage.schema.declaring import StateReader
 from storage.schema.refusals import REFUSALS
-from storage.schema.state_table import StateReader
 from storage.schema.things import Thing
 
 

@@ -20,10 +20,9 @@ from node.custody.threads import in_thread
 from node.keys.did import is_did, parse_did
 from node.views.rendering import Shown, show_time_ms
 from node.views.trail import HIDDEN, audit_for, audit_network
-from storage.ledger import Ledger
+from storage.ledger import Ledger, TrailPages
 from storage.schema.codec import encode
 from storage.schema.things import Thing
-from storage.trail import TrailPages
 
 # --- Reading a trail --------------------------------------------------------------------------------------------------
 # A trail is read in turns, so that a long one does not delay other work.

@@ -19,7 +19,7 @@ from node.contracts.people import has_enrolled
 from node.contracts.signers import load_speaker
 from node.views.trail import Viewer
 from storage.ledger import Ledger
-from storage.schema.state_table import StateReader
+from storage.schema.declaring import StateReader
 from storage.schema.things import Thing, consent_or_exclusion, thing_of
 
 VIEWER_HEADER = "caretrace-viewer"

@@ -59,7 +59,7 @@ from storage.schema.consent import (
     RequestGranted,
     Revoke,
 )
-from storage.schema.state_table import Key, StateReader, Table, Writes
+from storage.schema.declaring import Key, StateReader, Table, Writes
 from storage.schema.transaction import derived_id
 
 # --- Grants and exclusions --------------------------------------------------------------------------------------------

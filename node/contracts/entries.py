@@ -10,8 +10,8 @@ import msgspec
 from storage.schema.block import ValidatorSet
 from storage.schema.codec import Role
 from storage.schema.consent import Provision
+from storage.schema.declaring import Key, StateReader, Table
 from storage.schema.members import Change, ProposalEnding
-from storage.schema.state_table import Key, StateReader, Table
 from storage.schema.study import StudyTerms
 from storage.schema.things import Thing
 

@@ -53,6 +53,7 @@ from node.contracts.treatment import (
 from storage.schema.block import (
     MEMBERS_MAX,
     VALIDATORS_MAX,
+    Event,
     EvidenceError,
     Validator,
     ValidatorSet,
@@ -61,8 +62,8 @@ from storage.schema.block import (
     verify_signatures,
 )
 from storage.schema.codec import Role, encode
+from storage.schema.declaring import Key, StateReader, Table, Writes
 from storage.schema.epochs import NewKeys, Reopening, ReopeningError
-from storage.schema.events import Event
 from storage.schema.genesis import Genesis, Parameters
 from storage.schema.members import (
     Admit,
@@ -99,7 +100,6 @@ from storage.schema.members import (
 from storage.schema.product_state import COMPANY_PREFIXES
 from storage.schema.refusals import REFUSALS
 from storage.schema.signatures import is_sound_sealing_key, is_sound_signing_key
-from storage.schema.state_table import Key, StateReader, Table, Writes
 from storage.schema.transaction import derived_id
 
 # --- Proposals and votes ----------------------------------------------------------------------------------------------

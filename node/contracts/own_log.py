@@ -3,8 +3,8 @@
 from node.contracts.rule import Call, Changes, ContractError, rule
 from node.contracts.signers import acting_member
 from storage.schema.codec import Bytes32, Uint, Value
+from storage.schema.declaring import Key, StateReader, Table
 from storage.schema.own_log import LogSealed, SealLog
-from storage.schema.state_table import Key, StateReader, Table
 
 PAUSE_MS = 50 * 60 * 1000
 

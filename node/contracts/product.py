@@ -11,6 +11,7 @@ from node.contracts.rule import Call, Changes, ContractError, Overlay, missing, 
 from node.contracts.signers import acting_member
 from storage.merkle import list_tree
 from storage.schema import gs1
+from storage.schema.declaring import StateReader
 from storage.schema.members import AssignPrefix, SetRegulator
 from storage.schema.product import (
     Commission,
@@ -96,7 +97,6 @@ from storage.schema.product_state import (
     without,
 )
 from storage.schema.signatures import is_sound_signing_key
-from storage.schema.state_table import StateReader
 from storage.schema.transaction import derived_id
 
 # --- Commissioning ----------------------------------------------------------------------------------------------------

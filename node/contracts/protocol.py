@@ -2,9 +2,9 @@
 
 from node.contracts.entries import MEMBER_NAMES, PROPOSAL_LIST, PROPOSALS, Entry
 from node.contracts.treatment import all_treating
+from storage.schema.declaring import Key, StateReader, Table, Writes
 from storage.schema.members import AssignPrefix, Upgrade, upgrade_of
 from storage.schema.product_state import COMPANY_PREFIXES
-from storage.schema.state_table import Key, StateReader, Table, Writes
 
 
 class ProtocolEntry(Entry, frozen=True):

@@ -9,9 +9,9 @@ from node.contracts.protocol import version_in_force
 from node.contracts.rule import Call, ContractError
 from node.contracts.signers import acting_member, acting_names
 from storage.schema.codes import CLAIM_PURPOSE, CLAIM_ROLES
+from storage.schema.declaring import Key, StateReader, Table, Writes
 from storage.schema.erasure_certificate import HOLDERS, Holder, HoldersEntry
 from storage.schema.record import Kinds
-from storage.schema.state_table import Key, StateReader, Table, Writes
 
 # --- Versions ---------------------------------------------------------------------------------------------------------
 # A record and its corrections, in order. The id of any version identifies the same document.

@@ -5,12 +5,11 @@ from typing import Any
 
 import msgspec
 
-from storage.schema.block import ValidatorSet
+from storage.schema.block import Datum, Event, ValidatorSet
 from storage.schema.codec import Value
 from storage.schema.declaring import DECLARED as METHODS
-from storage.schema.events import Datum, Event
+from storage.schema.declaring import Layer, StateReader, Table, Writes
 from storage.schema.genesis import Parameters
-from storage.schema.state_table import Layer, StateReader, Table, Writes
 from storage.schema.transaction import Transaction, derived_id
 
 

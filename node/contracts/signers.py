@@ -17,9 +17,9 @@ from node.contracts.entries import (
 )
 from node.contracts.rule import Call, ContractError
 from storage.schema.access import ReceiveAccess, ReceiveReads
+from storage.schema.declaring import Key, StateReader, Table
 from storage.schema.members import Officers
 from storage.schema.people import RotateKey
-from storage.schema.state_table import Key, StateReader, Table
 
 # --- Members and people -----------------------------------------------------------------------------------------------
 

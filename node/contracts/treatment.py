@@ -15,8 +15,8 @@ from node.contracts.rule import Call, Changes, ContractError, rule
 from node.contracts.signers import acting_member, acting_name, known_patient
 from storage.schema.codes import TREATMENT_ROLES
 from storage.schema.consent import Period, Provision
+from storage.schema.declaring import Key, StateReader, Table, Writes
 from storage.schema.members import SetTreating, SetTreatmentGround, TreatingChanged
-from storage.schema.state_table import Key, StateReader, Table, Writes
 from storage.schema.treatment import (
     TREATMENT_DAYS_MAX,
     DeclareTreatment,

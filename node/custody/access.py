@@ -71,9 +71,9 @@ from storage.schema.access import ServeAccess, ServeReads
 from storage.schema.block import Outcome
 from storage.schema.codec import DecodeError, Form, Value, encode
 from storage.schema.codes import EMERGENCY_ROLES
+from storage.schema.declaring import StateReader
 from storage.schema.record import ReleaseLabels, ReleaseRecord, release_preimage
 from storage.schema.signatures import SignatureError, verify_signature
-from storage.schema.state_table import StateReader
 from storage.schema.treatment import BY_CLAIM
 
 T = TypeVar("T")

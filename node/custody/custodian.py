@@ -18,10 +18,9 @@ from node.keys.private_file import sync_folder, write_private
 from storage.ledger import Ledger
 from storage.schema.block import Outcome
 from storage.schema.codec import DecodeError, Value, encode
-from storage.schema.declaring import DECLARED
+from storage.schema.declaring import DECLARED, StateReader
 from storage.schema.refusals import REFUSALS, explain
 from storage.schema.signatures import public_key_of
-from storage.schema.state_table import StateReader
 from storage.schema.transaction import (
     LASTING_S,
     Transaction,

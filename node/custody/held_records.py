@@ -49,6 +49,7 @@ from storage.ledger import Ledger
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode
 from storage.schema.codes import CATEGORIES, marks_in
 from storage.schema.consent import Exclude, Grant, Provision
+from storage.schema.declaring import StateReader
 from storage.schema.record import (
     AmendRecord,
     AmendRecordOfKinds,
@@ -56,7 +57,6 @@ from storage.schema.record import (
     RegisterRecordOfKinds,
     RegisterRecords,
 )
-from storage.schema.state_table import StateReader
 from storage.schema.things import Thing
 from storage.schema.transaction import Transaction, calls_of
 

@@ -41,8 +41,8 @@ from storage.schema.codes import (
     record_mark,
 )
 from storage.schema.consent import EndExclusion, Provision, Revoke
+from storage.schema.declaring import StateReader
 from storage.schema.record import RequestErasure
-from storage.schema.state_table import StateReader
 from storage.schema.transaction import Transaction, calls_of
 
 log = logging.getLogger("caretrace.custody")

@@ -35,7 +35,7 @@ from node.keys.did import encode_did
 from node.keys.private_file import sync_folder
 from storage.ledger import Ledger
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode
-from storage.schema.state_table import StateReader
+from storage.schema.declaring import StateReader
 
 log = logging.getLogger("caretrace.custody")
 

@@ -55,9 +55,9 @@ from node.custody.wire import Peers, PeerUnreachableError
 from node.execution.admission import Submit
 from storage.ledger import Ledger
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode
+from storage.schema.declaring import StateReader
 from storage.schema.genesis import Parameters
 from storage.schema.signatures import sign
-from storage.schema.state_table import StateReader
 from storage.schema.study import PORTION, WITHDRAWALS_MAX, CountParticipants, Ticket, ticket_preimage
 
 A = TypeVar("A")

@@ -31,12 +31,11 @@ from node.metrics import Metrics
 from storage.database import HistoryError
 from storage.ledger import Ledger
 from storage.schema.access import AccessServed, ReadsServed
-from storage.schema.block import OUTCOME
+from storage.schema.block import OUTCOME, Event
 from storage.schema.consent import ConsentRequested
+from storage.schema.declaring import StateReader
 from storage.schema.emergency import EmergencyOpened
-from storage.schema.events import Event
 from storage.schema.people import DelegationMade, GuardianAppointed, KeyRotated, RecoveryStarted
-from storage.schema.state_table import StateReader
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.mail")

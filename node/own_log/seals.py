@@ -56,7 +56,7 @@ from storage.merkle.state_tree import StateTree, bucket_index
 from storage.schema.codec import encode
 from storage.schema.declaring import DECLARED
 from storage.schema.own_log import LogSealed, SealLog, seal_id
-from storage.schema.state_receipt import StateEntry, StateProof
+from storage.schema.receipt import StateEntry, StateProof
 
 log = logging.getLogger("caretrace.own_log")
 

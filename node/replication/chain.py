@@ -20,10 +20,10 @@ from storage.blocks import Block
 from storage.ledger import Commit, Head, Ledger
 from storage.merkle import list_tree
 from storage.schema.block import Certificate, Header
+from storage.schema.declaring import StateReader
 from storage.schema.epochs import ReopenedLink, ReopeningError
 from storage.schema.genesis import Genesis
 from storage.schema.protocol import FIRST_PROGRAMS, NEWEST
-from storage.schema.state_table import StateReader
 from storage.schema.transaction import Transaction
 
 log = logging.getLogger("caretrace.replication")

@@ -16,11 +16,11 @@ from node.replication.chain import Chain
 from node.replication.wire import HISTORY, HISTORY_SERVICE, HistoryRequest
 from storage.blocks import Receipts, height_key
 from storage.database import BODY, CERTIFICATE, HEADER, OUTCOMES, RESULT
-from storage.history import Checked, HistoryMismatchError, add_below, check_past_block, drop_lowest
 from storage.schema.block import OUTCOME, faults_tolerated
 from storage.schema.codec import DecodeError, encode
 from storage.schema.epochs import Epochs
 from storage.schema.transaction import decode_transaction
+from storage.snapshot import Checked, HistoryMismatchError, add_below, check_past_block, drop_lowest
 
 log = logging.getLogger("caretrace.history")
 

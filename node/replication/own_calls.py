@@ -19,8 +19,8 @@ from node.execution.admission import Rejection, Submit
 from node.replication.chain import Chain, NewBlock
 from storage.schema.block import EvidenceError, ValidatorSet, evidence_id, verify_evidence
 from storage.schema.codec import Value
+from storage.schema.declaring import StateReader
 from storage.schema.members import Evidence, SignedVote, TakeSeat
-from storage.schema.state_table import StateReader
 from storage.schema.study import EnrolPortion
 
 # If any member could submit a call, they take turns of this length.

@@ -20,8 +20,8 @@ from node.custody.held_records import HeldRecords
 from node.custody.threads import in_thread
 from node.custody.vault import VaultUnreachableError
 from node.views.rendering import show_time_ms
+from storage.schema.declaring import StateReader
 from storage.schema.members import proposed_upgrade
-from storage.schema.state_table import StateReader
 from storage.schema.things import Thing
 
 EVERY_S = 15.0

@@ -27,6 +27,7 @@ from node.views.product import show_verdict
 from node.views.rendering import show_time_ms
 from storage.ledger import Ledger
 from storage.schema.codec import Bytes16, Bytes32, DecodeError, Form, Uint, Value, encode, tagged_digest
+from storage.schema.declaring import StateReader
 from storage.schema.product import (
     Decommission,
     Dispense,
@@ -46,7 +47,6 @@ from storage.schema.product import (
 )
 from storage.schema.product_state import LOTS, REGULATORS, SERIES, UNITS, Dispensing, Runs, SeriesEntry, holds, without
 from storage.schema.refusals import REFUSALS
-from storage.schema.state_table import StateReader
 from storage.schema.transaction import derived_id
 
 log = logging.getLogger("caretrace.trade")

@@ -17,8 +17,9 @@ from node.custody.wire import Peers, PeerUnreachableError
 from node.trade.book import DELIVERY, Book, Delivery, Earlier, Outgoing
 from node.trade.stock import Stock, runs_of
 from storage.ledger import Ledger
+from storage.schema.block import Event
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode
-from storage.schema.events import Event
+from storage.schema.declaring import StateReader
 from storage.schema.product import (
     LotRecalled,
     ShipmentAnswered,
@@ -42,7 +43,6 @@ from storage.schema.product_state import (
     joined,
     unit_count,
 )
-from storage.schema.state_table import StateReader
 
 KEY_SERVICE, DELIVERY_SERVICE, REPORT_SERVICE = "trade.key", "trade.delivery", "trade.report"
 TOLD_TIMEOUT_S = 15.0

@@ -10,6 +10,7 @@ from node.trade.serials import Serials, Unit
 from node.views.rendering import show_time_ms, show_time_s
 from storage.ledger import Ledger
 from storage.schema import gs1
+from storage.schema.declaring import StateReader
 from storage.schema.product import RUNS_MAX, Goods, Part, Run, lot_id, unit_id
 from storage.schema.product_state import (
     HOLDINGS,
@@ -23,7 +24,6 @@ from storage.schema.product_state import (
     holds,
     without,
 )
-from storage.schema.state_table import StateReader
 
 
 class TradeError(Exception):

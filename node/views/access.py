@@ -45,8 +45,8 @@ from node.contracts.rule import Overlay
 from node.contracts.signers import reads_as_patient, validity
 from node.views.rendering import Shown, show_ground, show_id, show_time_ms
 from storage.schema.codes import PURPOSES
+from storage.schema.declaring import StateReader
 from storage.schema.refusals import LEAVE_OUT_OF_STUDY, REFUSALS
-from storage.schema.state_table import StateReader
 from storage.schema.things import Thing
 from storage.schema.treatment import GROUNDS
 

@@ -46,8 +46,8 @@ from node.views.rendering import (
 from storage.schema.access import AccessDenied, AccessPermitted
 from storage.schema.block import Header, Outcome, single_outcomes
 from storage.schema.consent import Exclude, Grant
+from storage.schema.declaring import StateReader
 from storage.schema.genesis import Genesis
-from storage.schema.state_table import StateReader
 from storage.schema.things import Thing
 from storage.schema.transaction import derived_id
 

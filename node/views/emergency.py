@@ -12,7 +12,7 @@ from node.contracts.emergency import (
 )
 from node.contracts.treatment import has_others_treating
 from node.views.rendering import PAGE_LENGTH_MAX, Keep, Shown, numbered_page, show_id, show_time_ms
-from storage.schema.state_table import StateReader
+from storage.schema.declaring import StateReader
 
 
 def show_case(state: StateReader, case: bytes, time_ms: int) -> Shown | None:

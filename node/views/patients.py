@@ -18,8 +18,8 @@ from node.views.treatment import Treatment
 from storage.ledger import Ledger
 from storage.schema.access import AccessDenied, AccessPermitted, ReadsDecided, RecordsListed
 from storage.schema.consent import ConsentRequested
+from storage.schema.declaring import StateReader
 from storage.schema.emergency import EmergencyDenied, EmergencyOpened
-from storage.schema.state_table import StateReader
 
 RECENT_MAX = 20
 RECENT_MS = 30 * 24 * 3600 * 1000

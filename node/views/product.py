@@ -4,6 +4,7 @@ None of these views says who holds goods, because the ledger does not know.
 """
 
 from node.views.rendering import Shown, show_id, show_time_ms, show_time_s
+from storage.schema.declaring import StateReader
 from storage.schema.members import upgrade_of
 from storage.schema.product import unit_id
 from storage.schema.product_state import (
@@ -16,7 +17,6 @@ from storage.schema.product_state import (
     judge,
     unit_count,
 )
-from storage.schema.state_table import StateReader
 
 
 def show_verdict(state: StateReader, series_id: bytes, number: int, time_s: int) -> Shown:

@@ -17,8 +17,8 @@ from node.contracts.record_state import (
 )
 from node.contracts.signers import is_removed
 from node.views.rendering import Shown, numbered_page, show_id, show_time_ms, show_time_s
+from storage.schema.declaring import StateReader
 from storage.schema.erasure_certificate import Holder, HoldersEntry
-from storage.schema.state_table import StateReader
 
 
 def show_record(state: StateReader, record: bytes, *, is_in_list: bool = False) -> Shown | None:

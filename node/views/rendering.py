@@ -10,11 +10,10 @@ from node.contracts.entries import MEMBER_KEYS, MEMBERS, PREDECESSORS, ConsentEn
 from node.contracts.members import EvidenceEntry
 from node.contracts.policy import show_day
 from node.keys.did import encode_did
-from storage.schema.block import Outcome
+from storage.schema.block import Event, Outcome, Refused, RefusedFor
 from storage.schema.consent import Period, Provision
-from storage.schema.events import Event, Refused, RefusedFor
+from storage.schema.declaring import StateReader, Table
 from storage.schema.refusals import explain
-from storage.schema.state_table import StateReader, Table
 from storage.schema.things import Thing
 from storage.schema.treatment import GROUNDS
 

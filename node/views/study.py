@@ -21,8 +21,8 @@ from node.contracts.study import (
     takes_part,
 )
 from node.views.rendering import PAGE_LENGTH_MAX, Shown, show_id, show_time_ms, show_time_s
-from storage.schema.events import Event
-from storage.schema.state_table import StateReader
+from storage.schema.block import Event
+from storage.schema.declaring import StateReader
 from storage.schema.study import TERMS, ResearchRuleSet, StudyEnrolled, show_term
 
 

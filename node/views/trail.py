@@ -27,16 +27,15 @@ from node.contracts.signers import DELEGATES, load_signing_keys, load_speaker, m
 from node.views.rendering import Shown, show_events, show_ground, show_id, show_time_ms, show_time_s
 from node.views.study import show_research
 from storage.schema.access import AccessDeniedOften, AccessPermitted, AccessReceived, AccessServed, RecordsListed
-from storage.schema.block import OUTCOME, Header, Outcome, single_outcomes
+from storage.schema.block import OUTCOME, Event, Header, Outcome, single_outcomes
 from storage.schema.consent import ConsentRequested, Provision, RequestEvent
+from storage.schema.declaring import StateReader
 from storage.schema.emergency import EmergencyDenied, EmergencyOpened, EmergencyReviewed, EmergencyVouched
 from storage.schema.erasure_certificate import HOLDERS
-from storage.schema.events import Event
 from storage.schema.members import EquivocationProven, MemberChanged
 from storage.schema.people import DelegationMade, GuardianAppointed, PatientMoved, PractitionerFollowed
 from storage.schema.record import CopyTakenBack, LabelsReleased, RecordAddedAgain, RecordAmended, RecordRetained
 from storage.schema.refusals import explain, hint_of_call
-from storage.schema.state_table import StateReader
 from storage.schema.study import StudyEnrolled
 from storage.schema.trail import HEADS_SINCE, concerned
 from storage.schema.transaction import Transaction, decode_transaction

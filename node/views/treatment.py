@@ -23,7 +23,7 @@ from node.views.emergency import list_cases
 from node.views.rendering import Shown, show_id, show_time_s
 from storage.schema.codes import EMERGENCY_PURPOSE, marks_in
 from storage.schema.consent import Provision
-from storage.schema.state_table import StateReader
+from storage.schema.declaring import StateReader
 from storage.schema.treatment import DeclareTreatment
 
 # --- Until when a practitioner may read -------------------------------------------------------------------------------

@@ -1,11 +1,16 @@
 """How calls and events are declared: a call by ``@method`` on its arguments, an event by its class attributes."""
 
-from collections.abc import Callable
-from typing import Any, ClassVar, TypeVar
+import re
+from collections.abc import Callable, Iterable
+from hashlib import sha256
+from types import UnionType
+from typing import Any, ClassVar, Generic, Protocol, TypeVar, TypeVarTuple, overload
 
 import msgspec
 
-from storage.schema.codec import Form, Value
+from storage.schema.codec import Form, Value, encode
+
+# --- JOIN declaring ---------------------------------------------------------------------------------------------------
 
 ARGUMENTS_BYTES_MAX = 12 * 1024
 Arguments = TypeVar("Arguments", bound=Value)
@@ -87,3 +92,195 @@ class EventBase(Value, frozen=True):
     subjects: ClassVar[tuple[str, ...]]
     action: ClassVar[str] = ""
     actors: ClassVar[tuple[str, ...]] = ()
+
+
+# --- JOIN state_table -------------------------------------------------------------------------------------------------
+# Tables of the state. Each table declares the keys of its entries, and the form of their values.
+#
+# ``MEMBERS = Table(Key("member").by_name("name"), MemberEntry, "A member")`` declares the entries ``member/<name>``. Then
+# ``MEMBERS.get(state, name)`` reads one, and ``MEMBERS.put(entry, name)`` returns the write that stores it.
+
+V = TypeVar("V")
+Default = TypeVar("Default")
+Parts = TypeVarTuple("Parts")
+Writes = dict[bytes, bytes | None]
+"""New values by key. None removes an entry."""
+
+KEPT_MAX = 4096
+KEPT_BYTES_MAX = 384
+
+
+class StateReader(Protocol):
+    """Read access to the state, for the rules."""
+
+    def get(self, key: bytes, /) -> bytes | None:
+        """Return the value under an exact key, or None if there is none."""
+        ...
+
+
+class Layer(dict[bytes, bytes | None]):
+    """Entries on top of others. ``layer[key]`` asks ``below`` if the layer lacks the key; None means no entry.
+
+    A block reads about twenty entries for each call, so a read through layers must not call a Python function.
+    """
+
+    __slots__ = ("__missing__",)
+
+    def __init__(self, below: Callable[[bytes], bytes | None]) -> None:
+        """Start without entries."""
+        super().__init__()
+        self.__missing__ = below
+
+
+class Key(Generic[*Parts]):
+    """The form of a table's keys: a word, a slash, and parts of fixed width. The last part may be a name instead.
+
+    So different entries never have the same key.
+
+    Attributes:
+        text: the keys as the specification writes them, such as ``uses/<consent 32><practitioner 32>``.
+        word: what all of them begin with, such as ``uses/``.
+    """
+
+    __slots__ = ("text", "word")
+
+    def __init__(self: "Key[()]", word: str) -> None:
+        """Create a key without parts. ``by_id``, ``by_number`` and ``by_name`` return a key with one more part."""
+        self.text = f"{word}/"
+        self.word = self.text.encode()
+
+    def by_id(self, part: str) -> "Key[*Parts, bytes]":
+        """Add 32 bytes: an id, a public key or a digest."""
+        return self._by(f"<{part} 32>")
+
+    def by_number(self, part: str) -> "Key[*Parts, int]":
+        """Add a number, as 8 bytes, big-endian."""
+        return self._by(f"<{part} 8>")
+
+    def by_name(self, part: str) -> "Key[*Parts, str]":
+        """Add a name. Names differ in length, so nothing may follow."""
+        return self._by(f"<{part}>")
+
+    def _by(self, part: str) -> "Key[*tuple[Any, ...]]":
+        longer: Key[*tuple[Any, ...]] = Key("")
+        longer.text, longer.word = self.text + part, self.word
+        return longer
+
+    def __call__(self, *parts: *Parts) -> bytes:
+        """Return the key of one entry."""
+        key = self.word
+        for part in parts:
+            key += part if type(part) is bytes else _raw(part)
+        return key
+
+
+def _raw(part: Any) -> bytes:
+    raw: bytes = part.to_bytes(8, "big") if isinstance(part, int) else part.encode() if isinstance(part, str) else part
+    return raw
+
+
+class _Decoded(dict[bytes, V]):
+    """Decodes the values of one table. It caches short values, because a block reads each of them several times."""
+
+    def __init__(self, form: Any) -> None:
+        super().__init__()
+        self._decode: Callable[[bytes], V] = msgspec.msgpack.Decoder(form).decode
+
+    def __missing__(self, value: bytes) -> V:
+        decoded = self._decode(value)
+        # Attack: long values that differ with each call, and take twenty times their length once they are decoded.
+        if len(value) <= KEPT_BYTES_MAX:
+            if len(self) >= KEPT_MAX:
+                self.clear()
+            self[value] = decoded
+        return decoded
+
+
+def _getter(key: Key[*Parts], decoded: _Decoded[V], default: Default) -> Callable[[StateReader, *Parts], V | Default]:
+    """Return the function that reads the entries of a table.
+
+    Every rule reads several entries. So the common forms of keys have functions of their own, which are twice as fast
+    as the general one.
+    """
+    word = key.word
+    getters: dict[tuple[str, ...], Any] = {
+        (): lambda state: default if (value := state.get(word)) is None else decoded[value],
+        ("32",): lambda state, a: default if (value := state.get(word + a)) is None else decoded[value],
+        ("",): lambda state, a: default if (value := state.get(word + a.encode())) is None else decoded[value],
+        ("32", "32"): lambda state, a, b: default if (value := state.get(word + a + b)) is None else decoded[value],
+        ("32", ""): lambda state, a, b: (
+            default if (value := state.get(word + a + b.encode())) is None else decoded[value]
+        ),
+    }
+
+    def get(state: StateReader, *parts: *Parts) -> V | Default:
+        value = state.get(key(*parts))
+        return default if value is None else decoded[value]
+
+    getter: Callable[[StateReader, *Parts], V | Default] = getters.get(
+        tuple(re.findall(r"<\w+ ?(\d*)>", key.text)), get
+    )
+    return getter
+
+
+class Table(Generic[V, Default, *Parts]):
+    """Entries of one form. If there is no entry, ``get`` returns the declared default, or else None.
+
+    This program wrote all values, and the state verifies them. So a value that cannot be decoded is a bug or damage.
+
+    Attributes:
+        key: returns the key of an entry: ``MEMBERS.key(name)``.
+        get: reads an entry: ``MEMBERS.get(state, name)``.
+        form: the type of the values.
+        about: what an entry says, in one line.
+    """
+
+    __slots__ = ("_decoded", "_default", "about", "form", "get", "key")
+
+    @overload
+    def __init__(self: "Table[V, None, *Parts]", key: Key[*Parts], form: type[V] | UnionType, about: str) -> None: ...
+    @overload
+    def __init__(
+        self: "Table[V, V, *Parts]", key: Key[*Parts], form: type[V] | UnionType, about: str, *, default: V
+    ) -> None: ...
+    def __init__(self, key: Key[*Parts], form: Any, about: str, *, default: Any = None) -> None:
+        """Declare a table."""
+        self.key = key
+        self.form = form
+        self.about = about
+        self._default: Default = default
+        self._decoded: _Decoded[V] = _Decoded(form)
+        self.get = _getter(key, self._decoded, default)
+
+    def get_at(self, state: StateReader, key: bytes) -> V | Default:
+        """Read the entry under a key that ``key`` has returned."""
+        value = state.get(key)
+        return self._default if value is None else self._decoded[value]
+
+    def decode(self, value: bytes) -> V:
+        """Decode a value.
+
+        Raises:
+            msgspec.DecodeError, UnicodeDecodeError: the value does not have the form of this table.
+        """
+        return self._decoded[value]
+
+    def put(self, entry: V | None, *parts: *Parts) -> Writes:
+        """Return the write that stores an entry, or removes it if it is None."""
+        return {self.key(*parts): None if entry is None else encode(entry)}
+
+
+# --- Recent transactions ----------------------------------------------------------------------------------------------
+# A recent transaction must not be accepted twice, so nodes keep lists of their ids. The state has a digest of each
+# list, and the number of lists. The lists themselves are stored beside it. So nobody who sends a snapshot can leave out
+# a list unnoticed.
+
+
+# The digest of the ids of one block that expire in the same minute. Stored as raw bytes, not encoded.
+seen_key = Key("seen").by_number("minute").by_number("height")
+SEEN_LIST_COUNT = Table(Key("seen-lists"), int, "How many digests are stored under `seen/`", default=0)
+
+
+def seen_digest(ids: Iterable[bytes]) -> bytes:
+    """Return the digest of a sorted list of ids."""
+    return sha256(b"".join(ids)).digest()

@@ -8,13 +8,20 @@ import msgspec
 from storage.schema.access import AccessServed
 from storage.schema.block import single_events
 from storage.schema.codec import Bytes32, Code, DecodeError, Form, MemberName, Uint, Value
+from storage.schema.declaring import Key, Table
 from storage.schema.epochs import Epochs
 from storage.schema.genesis import Genesis
 from storage.schema.members import MemberChanged
-from storage.schema.receipt import RECEIPT_BYTES_MAX, Proven, ReceiptError, verify_receipt
+from storage.schema.receipt import (
+    RECEIPT_BYTES_MAX,
+    STATE_RECEIPT_BYTES_MAX,
+    Proven,
+    ReceiptError,
+    StateProven,
+    verify_receipt,
+    verify_state_receipt,
+)
 from storage.schema.record import ErasureRequested, RecordDestroyed, RecordRetained
-from storage.schema.state_receipt import STATE_RECEIPT_BYTES_MAX, StateProven, verify_state_receipt
-from storage.schema.state_table import Key, Table
 
 CERTIFICATE_VERSION = 0
 RECEIPTS_MAX = 1024

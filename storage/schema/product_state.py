@@ -9,12 +9,11 @@ from msgspec.structs import replace
 
 from storage.merkle import list_tree
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value
+from storage.schema.declaring import Key, Table
 from storage.schema.epochs import Epochs
 from storage.schema.genesis import Genesis
 from storage.schema.product import Finding, Gtin, Number, Part, Reason, Run, SerialNumber, lot_id, series_id, unit_id
-from storage.schema.receipt import ReceiptError
-from storage.schema.state_receipt import STATE_RECEIPT_BYTES_MAX, verify_state_receipt
-from storage.schema.state_table import Key, Table
+from storage.schema.receipt import STATE_RECEIPT_BYTES_MAX, ReceiptError, verify_state_receipt
 
 # --- Entries and verdicts ---------------------------------------------------------------------------------------------
 # Each holding has a key of its own as its holder. The key does not reveal the member that owns it.

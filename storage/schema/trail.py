@@ -16,15 +16,12 @@ import msgspec
 
 from storage.merkle.list_tree import digest, leaf_hash
 from storage.schema.access import AccessReceived, AccessServed
-from storage.schema.block import OUTCOME, Header, Outcome, single_outcomes
+from storage.schema.block import OUTCOME, Event, Header, Outcome, single_outcomes
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value
-from storage.schema.declaring import EventBase
+from storage.schema.declaring import EventBase, Key, Table
 from storage.schema.epochs import Epochs
-from storage.schema.events import Event
 from storage.schema.genesis import Genesis
-from storage.schema.receipt import ReceiptError
-from storage.schema.state_receipt import verify_state_receipt
-from storage.schema.state_table import Key, Table
+from storage.schema.receipt import ReceiptError, verify_state_receipt
 from storage.schema.transaction import transaction_id
 
 HEADS_SINCE = 3

@@ -21,7 +21,7 @@ from cli.errors import CliError
 from cli.trail_forms import FIELDS, as_csv, as_spreadsheet
 from node.execution.transition import trail_of
 from node.own_log.lines import repeated_read
-from storage.history import drop_lowest
+from storage.ledger import TrailPages
 from storage.schema.access import RequestReads
 from storage.schema.block import OUTCOME
 from storage.schema.codec import encode, parse_typed_id
@@ -30,7 +30,7 @@ from storage.schema.members import Propose, Upgrade, VoteOn
 from storage.schema.own_log import SealLog
 from storage.schema.trail import TRAIL_PROOF
 from storage.schema.transaction import decode_transaction, derived_id
-from storage.trail import TrailPages
+from storage.snapshot import drop_lowest
 from tests.cli.conftest import enrol
 from tests.support.contract_tables import VERIFIER, with_rows
 from tests.support.council import organisation

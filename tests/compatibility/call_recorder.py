@@ -14,9 +14,8 @@ from typing import Any
 
 import pytest
 
-from storage.schema.block import OUTCOME, Outcome
+from storage.schema.block import OUTCOME, Outcome, Refused
 from storage.schema.codec import encode
-from storage.schema.events import Refused
 from storage.schema.genesis import Genesis
 from storage.schema.transaction import Transaction
 from tests.support.small_ledger import SmallLedger

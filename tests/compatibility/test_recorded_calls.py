@@ -11,9 +11,8 @@ from node.contracts.rule import ContractError
 from node.execution import details_of_version_0, transition
 from node.execution.includable import BlockInvalidError
 from node.execution.transition import refused_events
-from storage.schema.block import OUTCOME, Outcome
+from storage.schema.block import OUTCOME, Event, Outcome, Refused
 from storage.schema.codec import encode
-from storage.schema.events import Event, Refused
 from storage.schema.genesis import check_body
 from storage.schema.refusals import REFUSALS, explain
 from storage.schema.transaction import BODY, METHODS, Transaction, decode_transaction, encode_envelope

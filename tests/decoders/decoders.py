@@ -19,8 +19,7 @@ from storage.schema.codec import DecodeError, Form, encode
 from storage.schema.epochs import EpochError, load_draft, load_epochs
 from storage.schema.genesis import GenesisError, load_file
 from storage.schema.invite import InviteError, load_invite
-from storage.schema.receipt import ReceiptError, verify_receipt
-from storage.schema.state_receipt import verify_state_receipt
+from storage.schema.receipt import ReceiptError, verify_receipt, verify_state_receipt
 from storage.schema.transaction import METHODS, decode_transaction
 from tests.decoders.values_of_types import values_of
 from tests.support.vectors import vector_bytes, vector_genesis, vectors

@@ -14,8 +14,7 @@ from hypothesis import strategies as st
 
 from storage.schema.epochs import EpochError, load_epochs
 from storage.schema.genesis import GenesisError, load_file
-from storage.schema.receipt import ReceiptError, verify_receipt
-from storage.schema.state_receipt import is_state_receipt, verify_state_receipt
+from storage.schema.receipt import ReceiptError, is_state_receipt, verify_receipt, verify_state_receipt
 from tests.support.source_tree import ROOT
 from tests.support.vectors import FOLDER, vector_bytes
 

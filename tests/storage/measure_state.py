@@ -32,8 +32,7 @@ from storage.schema.consent import Grant
 from storage.schema.people import RegisterPatient
 from storage.schema.record import RegisterRecord
 from storage.schema.transaction import decode_transaction, derived_id
-from storage.state import State
-from storage.state_hashes import KeptHashes
+from storage.state import KeptHashes, State
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story

@@ -11,8 +11,7 @@ import pytest
 from storage.database import STATE, Database, DatabaseCorruptError
 from storage.ledger import Ledger
 from storage.snapshot import HeldSnapshot
-from storage.state import State
-from storage.state_hashes import FILE_NAME, KeptHashes
+from storage.state import FILE_NAME, KeptHashes, State
 from tests.support.chain import GENESIS_STATE, extend, make_genesis
 
 GENESIS = make_genesis()
@@ -134,7 +133,7 @@ def test_a_changed_entry_is_never_used(folder: Path, use: Callable[[Ledger], obj
 def test_the_file_stays_short_however_many_blocks_change_the_state(
     database: Database, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("storage.state_hashes._APPENDED_BYTES_MIN", 1 << 16)
+    monkeypatch.setattr("storage.state._APPENDED_BYTES_MIN", 1 << 16)
     kept = KeptHashes(database.path)
     state = State(database, DEPTH)
     state.keep_hashes(kept)

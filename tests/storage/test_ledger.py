@@ -17,8 +17,7 @@ from storage.merkle.list_tree import EMPTY_ROOT, Frontier
 from storage.schema.block import OUTCOME, Outcome, decode_certified_block, history_leaf
 from storage.schema.codec import encode
 from storage.schema.epochs import load_epochs
-from storage.schema.receipt import ReceiptError, verify_receipt
-from storage.schema.state_receipt import verify_state_proof
+from storage.schema.receipt import ReceiptError, verify_receipt, verify_state_proof
 from tests.support.chain import (
     GENESIS_STATE,
     HANDOVER_HEIGHT,

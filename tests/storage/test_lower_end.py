@@ -6,10 +6,10 @@ from pathlib import Path
 
 from node.execution.transition import trail_of
 from storage.database import AREAS, Database
-from storage.history import drop_lowest
 from storage.ledger import Ledger
 from storage.schema.block import OUTCOME
 from storage.schema.transaction import decode_transaction
+from storage.snapshot import drop_lowest
 from tests.storage.test_partial import verified
 from tests.support.arrivals import kept, opened, take_one_below
 from tests.support.small_ledger import Actor

@@ -24,7 +24,7 @@ from storage.schema.block import CERTIFICATE as CERTIFICATE_FORM
 from storage.schema.block import HEADER as HEADER_FORM
 from storage.schema.block import RESULT as RESULT_FORM
 from storage.schema.codec import encode
-from storage.state_hashes import FILE_NAME
+from storage.state import FILE_NAME
 from tests.support.chain import GENESIS_STATE, certify, extend, make_genesis
 
 GENESIS = make_genesis()

@@ -7,10 +7,19 @@ import pytest
 
 from storage.database import HistoryError
 from storage.files import arriving_folder, replace_ledger
-from storage.history import HistoryMismatchError, check_past_block
 from storage.schema.access import RequestAccess
 from storage.schema.codec import encode
-from storage.snapshot import FOUNDATION, Arriving, Foundation, Part, SnapshotError, check_foundation, is_whole
+from storage.snapshot import (
+    FOUNDATION,
+    Arriving,
+    Foundation,
+    HistoryMismatchError,
+    Part,
+    SnapshotError,
+    check_foundation,
+    check_past_block,
+    is_whole,
+)
 from tests.support.arrivals import NODE_KEY, arrive, depth_of, held, kept, on, opened, take_one_below
 from tests.support.chain import certify
 from tests.support.provisions import provision

@@ -21,10 +21,9 @@ from storage.merkle.state_tree import StateTree, entry_leaf, make_bucket, split
 from storage.schema.codec import encode
 from storage.schema.members import Upgrade
 from storage.schema.people import RegisterPatient
-from storage.schema.state_receipt import verify_state_proof
+from storage.schema.receipt import verify_state_proof
 from storage.schema.transaction import decode_transaction
-from storage.state import State
-from storage.state_hashes import FILE_NAME, KeptHashes, SubtreeFile, memory_bytes_max
+from storage.state import FILE_NAME, KeptHashes, State, SubtreeFile, memory_bytes_max
 from tests.support.arrivals import arrive, held, kept, on, opened
 from tests.support.council import Council
 from tests.support.small_ledger import Actor, make_genesis, service
@@ -57,7 +56,7 @@ def database(tmp_path: Path) -> Iterator[Counting]:
 @pytest.fixture
 def no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     """All subtrees go to the file."""
-    monkeypatch.setattr("storage.state_hashes.memory_bytes_max", lambda: 0)
+    monkeypatch.setattr("storage.state.memory_bytes_max", lambda: 0)
 
 
 def defined_hash(leaves: dict[str, bytes], prefix: str = "") -> bytes:
@@ -92,7 +91,7 @@ def test_only_the_entries_decide_the_root_whatever_happened_before(
 ) -> None:
     monkeypatch.setattr("storage.state.VALUES_BYTES_MAX", 0)
     monkeypatch.setattr("storage.state.BUCKETS_BYTES_MAX", 1000 << seed)
-    monkeypatch.setattr("storage.state_hashes.memory_bytes_max", lambda: [0, 5000, 1 << 20][seed % 3])
+    monkeypatch.setattr("storage.state.memory_bytes_max", lambda: [0, 5000, 1 << 20][seed % 3])
     random, state, model = Random(seed), State(database, 1), {}
     state.keep_hashes(KeptHashes(database.path))
     first_split = random.randrange(8)
@@ -279,7 +278,7 @@ def test_the_file_gives_no_content_that_was_written_with_another_hash(tmp_path: 
 def test_subtrees_fill_the_memory_and_then_the_file_and_may_grow_from_one_into_the_other(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("storage.state_hashes.memory_bytes_max", lambda: 3000)
+    monkeypatch.setattr("storage.state.memory_bytes_max", lambda: 3000)
     file, random, file_sizes, old = SubtreeFile(tmp_path), Random(0), [], bytes([1]) * 32
     for size in (64, 256, 513, 128, 1024):
         subtrees = {path: (random.randbytes(32), random.randbytes(size)) for path in range(0x100, 0x108)}

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from storage import state as module
 from storage.database import STATE, Database, DatabaseCorruptError
-from storage.schema.state_receipt import verify_state_proof
+from storage.schema.receipt import verify_state_proof
 from storage.state import Recent, State
 
 DEPTH = 2

@@ -12,18 +12,17 @@ from node.views.trail import audit
 from storage.blocks import trail_key
 from storage.database import HistoryError
 from storage.files import replace_ledger
-from storage.history import drop_lowest
 from storage.integrity import verify
+from storage.ledger import TrailPages
 from storage.schema.access import RequestAccess
 from storage.schema.block import OUTCOME
 from storage.schema.consent import Revoke
 from storage.schema.genesis import load_file
 from storage.schema.people import RegisterPatient
-from storage.schema.receipt import ReceiptError
-from storage.schema.state_receipt import verify_state_receipt
+from storage.schema.receipt import ReceiptError, verify_state_receipt
 from storage.schema.trail import NO_TRAIL, TRAIL_HEADS, TRAIL_PROOF, verify_head, verify_page
 from storage.schema.transaction import decode_transaction
-from storage.trail import TrailPages
+from storage.snapshot import drop_lowest
 from tests.support.arrivals import arrive, held, kept, on, opened, take_one_below
 from tests.support.small_ledger import Actor, service
 from tests.support.source_tree import ROOT

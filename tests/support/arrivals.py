@@ -6,9 +6,8 @@ from pathlib import Path
 from node.contracts.members import genesis_state
 from node.execution.transition import trail_of
 from storage.files import arriving_folder
-from storage.history import Checked, add_below, check_past_block
 from storage.ledger import Ledger
-from storage.snapshot import Arriving, HeldSnapshot
+from storage.snapshot import Arriving, Checked, HeldSnapshot, add_below, check_past_block
 from tests.support.kept_ledger import KeptLedger
 from tests.support.story import World
 

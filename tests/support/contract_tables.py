@@ -15,16 +15,16 @@ from storage.schema import (
     codec,
     codes,
     consent,
+    declaring,
     emergency,
     members,
     product,
     record,
     refusals,
-    state_table,
     study,
     transaction,
 )
-from storage.schema.events import Event
+from storage.schema.block import Event
 from tests.support.refusal_facts import facts_of_refusals
 from tests.support.source_tree import ROOT
 from tests.support.state_forms import FORMS
@@ -146,7 +146,7 @@ def events() -> str:
 
 def keys() -> str:
     digests = (
-        state_table.seen_key.text,
+        declaring.seen_key.text,
         "SHA-256, 32 raw bytes",
         "The sorted ids of one block that expire in one minute",
     )

@@ -48,10 +48,10 @@ from storage.schema.access import RequestAccess
 from storage.schema.block import ZERO_DIGEST, Outcome, VoteType, vote_preimage
 from storage.schema.codec import encode
 from storage.schema.consent import Grant, Provision, Revoke
+from storage.schema.declaring import StateReader
 from storage.schema.members import Evidence, SignedVote
 from storage.schema.people import EnrolPractitioner, RegisterPatient
 from storage.schema.signatures import sign
-from storage.schema.state_table import StateReader
 from storage.schema.transaction import Transaction, derived_id
 from tests.support.chain import seed_of
 from tests.support.kept_ledger import KeptLedger

@@ -8,7 +8,7 @@ import msgspec
 
 import node.contracts
 import storage.schema
-from storage.schema.state_table import Table
+from storage.schema.declaring import Table
 
 # What other modules define belongs to calls or blocks too, and is specified there.
 FORM_MODULES = (

@@ -8,8 +8,8 @@ from node.keys.did import encode_did
 from storage.schema.block import CERTIFICATE, HEADER, RESULT, VoteType, evidence_id, verify_certificate
 from storage.schema.codec import typed_id
 from storage.schema.consent import Exclude
+from storage.schema.receipt import STATE_PROOF, verify_state_proof
 from storage.schema.record import RegisterRecord
-from storage.schema.state_receipt import STATE_PROOF, verify_state_proof
 from storage.schema.transaction import derived_id
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.provisions import provision

@@ -8,9 +8,8 @@ from cli.receipt import STATE_KEYS
 from node.contracts.registry import RULES
 from node.contracts.rule import rule
 from storage.schema import codes
-from storage.schema.block import Outcome
+from storage.schema.block import Event, Outcome
 from storage.schema.consent import Revoke
-from storage.schema.events import Event
 from storage.schema.refusals import BEFORE_THE_LEDGER, ON_THE_LEDGER, REFUSALS
 from storage.schema.transaction import METHODS
 from tests.support.contract_tables import SPEC, with_tables

@@ -10,8 +10,8 @@ from storage.merkle import list_tree
 from storage.schema.access import RequestAccess, ServeAccess
 from storage.schema.block import OUTCOME
 from storage.schema.consent import Grant, Revoke
+from storage.schema.declaring import SEEN_LIST_COUNT, StateReader, seen_key
 from storage.schema.genesis import Parameters
-from storage.schema.state_table import SEEN_LIST_COUNT, StateReader, seen_key
 from storage.schema.transaction import Transaction, derived_id
 from tests.support.chain import make_header
 from tests.support.provisions import provision

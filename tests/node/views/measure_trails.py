@@ -13,11 +13,11 @@ from msgspec.structs import replace
 from node.contracts.rule import Overlay
 from node.execution.transition import TrailHeads
 from node.views.trail import audit, audit_network
+from storage.ledger import TrailPages
 from storage.schema.access import ReceiveAccess, RequestAccess, ServeAccess
 from storage.schema.codec import encode
 from storage.schema.trail import TRAIL_HEADS
 from storage.schema.transaction import derived_id
-from storage.trail import TrailPages
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import Story

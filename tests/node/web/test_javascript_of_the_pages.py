@@ -17,9 +17,9 @@ from node.custody.encryption import BlobSealer, new_data_key
 from node.custody.sealing import Release, Words, open_words, seal_data_key, seal_words
 from node.keys.did import encode_did
 from node.keys.keyfile import create_key_file, load_key_file, new_secrets
+from storage.schema.block import Event
 from storage.schema.codec import encode
 from storage.schema.codes import TREATMENT_ROLES
-from storage.schema.events import Event
 from storage.schema.transaction import METHODS, Body
 from tests.node.web.trail_samples import trail_samples
 from tests.support.source_tree import ROOT

@@ -7,16 +7,16 @@ from node.views.access import Accesses
 from node.views.emergency import list_cases
 from node.views.rendering import show_id
 from node.views.trail import audit
+from storage.ledger import TrailPages
 from storage.schema.access import NoteListing, ReceiveReads, RequestAccess, RequestReads, ServeReads
+from storage.schema.block import Event
 from storage.schema.codec import encode
 from storage.schema.consent import Revoke
 from storage.schema.emergency import WORDS_SEALED_BYTES, SealedWords
-from storage.schema.events import Event
 from storage.schema.genesis import founding_preimage, render_file
 from storage.schema.members import Upgrade
 from storage.schema.signatures import sign
 from storage.schema.transaction import derived_id
-from storage.trail import TrailPages
 from tests.support.chain import NAMES
 from tests.support.council import Council, organisation
 from tests.support.glass import Glass

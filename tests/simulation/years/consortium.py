@@ -9,11 +9,10 @@ from node.contracts.entries import PROPOSALS
 from node.custody.custodian import outcome_of
 from storage.schema.block import Outcome
 from storage.schema.codec import Value
-from storage.schema.declaring import DECLARED
+from storage.schema.declaring import DECLARED, StateReader
 from storage.schema.genesis import Parameters, chain_id_of, encode_body, founding_preimage, render_file
 from storage.schema.members import Change, FirstChange, Propose, ProposeAnyChange, VoteOn
 from storage.schema.signatures import sign
-from storage.schema.state_table import StateReader
 from storage.schema.transaction import derived_id, encode_envelope, sign_body
 from storage.schema.transaction import encode_body as encode_call
 from tests.simulation.years.sites import Calendar, Site

@@ -12,7 +12,7 @@ import pytest
 
 from storage.merkle import list_tree
 from storage.merkle.state_tree import NODE_BYTES, PreparedTree, StateTree
-from storage.state_hashes import SubtreeFile
+from storage.state import SubtreeFile
 from tests.support.source_tree import ROOT
 
 if list_tree.IS_COMPILED:
@@ -146,7 +146,7 @@ def test_an_error_of_the_database_reaches_the_caller() -> None:
 def test_the_cache_of_subtrees_stores_and_finds_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
-    monkeypatch.setattr("storage.state_hashes.memory_bytes_max", lambda: 8000)
+    monkeypatch.setattr("storage.state.memory_bytes_max", lambda: 8000)
     random, ours, reference, known = Random(seed), SubtreeFile(tmp_path), SubtreeFile(tmp_path), []
     paths = [random.getrandbits(bits) for bits in (20, 24, 64, 65, 256) * 4]
     for _ in range(10):

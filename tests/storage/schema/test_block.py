@@ -16,6 +16,7 @@ from storage.schema.block import (
     OUTCOME,
     RESULT,
     CertifiedBlock,
+    Event,
     Header,
     Outcome,
     Result,
@@ -25,7 +26,6 @@ from storage.schema.block import (
     vote_preimage,
 )
 from storage.schema.codec import UINT_MAX, DecodeError, encode
-from storage.schema.events import Event
 from storage.schema.signatures import sign
 from storage.schema.transaction import ENVELOPE_BYTES_MAX
 from tests.support.vectors import from_shown, seed_of, shown, vector_genesis, vectors

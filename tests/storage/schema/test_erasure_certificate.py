@@ -6,9 +6,8 @@ import pytest
 from storage.schema.access import ServeAccess
 from storage.schema.codec import encode
 from storage.schema.erasure_certificate import HOLDERS, ErasureCertificate, is_erasure_certificate, verify_erasure
-from storage.schema.receipt import ReceiptError
+from storage.schema.receipt import ReceiptError, StateReceipt
 from storage.schema.record import DestroyedRecord, RegisterRecord, RequestErasure
-from storage.schema.state_receipt import StateReceipt
 from storage.schema.transaction import derived_id
 from tests.support.council import vote_out
 from tests.support.live_node import LiveChain

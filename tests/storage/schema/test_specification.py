@@ -12,11 +12,10 @@ from msgspec.structs import fields as struct_fields
 
 import storage.schema
 from storage.merkle.list_tree import PATH_HASHES_MAX
-from storage.schema import block, consent, epochs, genesis, invite, receipt, state_receipt, transaction
-from storage.schema.block import VALIDATORS_MAX, faults_tolerated, quorum
+from storage.schema import block, consent, epochs, genesis, invite, receipt, transaction
+from storage.schema.block import VALIDATORS_MAX, Event, faults_tolerated, quorum
 from storage.schema.consent import Provision
 from storage.schema.declaring import ARGUMENTS_BYTES_MAX, DECLARED
-from storage.schema.events import Event
 from storage.schema.genesis import PARAMETER_BOUNDS, Parameters
 from storage.schema.transaction import METHODS
 from tests.support.source_tree import PACKAGES, ROOT, python_files, syntax_of
@@ -93,7 +92,7 @@ def test_no_tag_is_the_beginning_of_another() -> None:
         ("outcome", block.OUTCOME_BYTES_MAX),
         ("certificate", block.CERTIFICATE_BYTES_MAX),
         ("receipt", receipt.RECEIPT_BYTES_MAX),
-        ("receipt of the state", state_receipt.STATE_RECEIPT_BYTES_MAX),
+        ("receipt of the state", receipt.STATE_RECEIPT_BYTES_MAX),
         ("invite", invite.INVITE_BYTES_MAX),
         ("file of epochs", epochs.EPOCHS_BYTES_MAX),
         ("link of epochs", epochs.LINK_BYTES_MAX),

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from storage.merkle.list_tree import ProofError
 from storage.merkle.state_tree import StateTree, bucket_index, entry_leaf
 from storage.schema.codec import DecodeError, encode
-from storage.schema.state_receipt import STATE_PROOF, StateEntry, StateProof, verify_state_proof
+from storage.schema.receipt import STATE_PROOF, StateEntry, StateProof, verify_state_proof
 from tests.support.vectors import vectors
 
 PROOFS = vectors("state")["proofs"]

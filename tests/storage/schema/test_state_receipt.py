@@ -2,8 +2,7 @@ import pytest
 from msgspec.structs import replace
 
 from storage.schema.codec import encode
-from storage.schema.receipt import ReceiptError
-from storage.schema.state_receipt import STATE_RECEIPT, StateReceipt, is_state_receipt, verify_state_receipt
+from storage.schema.receipt import STATE_RECEIPT, ReceiptError, StateReceipt, is_state_receipt, verify_state_receipt
 from tests.support.vectors import vector_bytes, vector_genesis
 
 NAMES = ["receipt-state.bin", "receipt-state-absent.bin"]
