@@ -1,8 +1,16 @@
 """The PBFT engine: passes each event to its rule, runs the timers, restarts and catches up (docs/spec/pbft.md)."""
 
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+from itertools import pairwise
+
 from consensus.engine import (
+    Accuse,
     Advanced,
+    Check,
     Checked,
+    Deliver,
+    Draft,
     Drafted,
     Event,
     Executed,
@@ -13,20 +21,24 @@ from consensus.engine import (
     Received,
     Signer,
     TimerFired,
+    ViewEntered,
+    ViewLeft,
     WorkWaiting,
 )
-from consensus.pbft import view_change, voting
 from consensus.pbft.state import (
     AHEAD_MAX,
     MESSAGE,
+    NO_SIGNATURE,
     RECORD,
     Answer,
+    Change,
     Complaint,
     Message,
     NewView,
     Prepared,
     PreparedRecord,
     Record,
+    SignedChange,
     State,
     Status,
     ViewChange,
@@ -50,15 +62,549 @@ from consensus.replica import (
     VOTE_MISSING,
     Block,
     CommittedBlock,
+    PendingCheck,
     Replica,
+    decided_block,
+    execute,
+    header_objection,
     on_drafted,
     on_executed,
     read_vote_log,
     say_hello,
+    set_block,
 )
 from consensus.votes import HEIGHTS_HELD, Ask, HaltRecord, Hello, Membership, Proposal, Vote, VoteRecord, proposal_vote
-from storage.schema.block import ZERO_DIGEST, ValidatorSet, VoteType
-from storage.schema.codec import DecodeError
+from storage.schema.block import ZERO_DIGEST, Certificate, ValidatorSet, VoteType, transactions_root
+from storage.schema.codec import DecodeError, encode
+
+# --- JOIN view_change -------------------------------------------------------------------------------------------------
+# Changing the view: VIEW-CHANGE, NEW-VIEW, complaints, and views that a certificate proves.
+#
+# The view number only grows. After a replica has asked for a later view, it does not vote in an earlier one again, even
+# after a restart. It still accepts commit certificates of any view. If it left alone, the others follow it after a while.
+#
+# ``select`` computes what a new view may propose from the changes of a quorum. The certificate of the highest view wins.
+# If a block was committed in an earlier view, any quorum of changes contains an honest member that has prepared it in
+# that view or a later one, or has committed it, and that says so.
+#
+# Complaints are against a primary that proposes blocks but leaves out certain transactions, which the block timer cannot
+# notice. Complaints of f members change nothing, so neither f liars nor one faulty host can end a view. Of f + 1 members
+# that complain at least one is honest, so everyone who receives their complaints leaves the view.
+
+VIEW_MS_MIN = 10_000
+
+
+def leave(state: State, view: int, reason: str) -> None:
+    """Leave the current view and ask for a later one. The VIEW-CHANGE brings what was prepared."""
+    assert state.may_vote, "a VIEW-CHANGE is a promise"
+    assert view > state.view, "views only grow"
+    state.view, state.entered, state.new_view = view, False, None
+    state.effects.append(ViewLeft(view, reason))
+    state.complaints.clear()
+    state.timeout.failed_views += 1
+    state.slot.forget_proposals()
+    prepared = state.slot.prepared
+    bodies_of = None if prepared is None else prepared.certificate.digest
+    state.persist(*state.prepared_records(), state.view_record(), bodies_of=bodies_of)
+    state.timers.clear(BLOCK)
+    state.timers.clear(NEW_VIEW)
+    send_view_change(state)
+
+
+def send_view_change(state: State) -> None:
+    """Send our current VIEW-CHANGE to everybody. A timer repeats this after half the timeout."""
+    state.broadcast(own_change(state), after=state.last_token())
+    state.timers.set(RESEND, state.now_ms + state.timeout.current_ms() // 2)
+
+
+def own_change(state: State) -> ViewChange:
+    """Return our VIEW-CHANGE into the view that we wait for. It is rebuilt if a block was committed since."""
+    assert state.may_vote, "a VIEW-CHANGE is a promise"
+    assert not state.entered, "no VIEW-CHANGE for a view that was entered"
+    members, head, prepared = state.members, state.head, state.slot.prepared
+    assert members.position is not None, "an observer changes no view"
+    change = Change(members.epoch, members.position, state.view, head.height, head.certificate, prepared)
+    held = state.changes.get(members.position)
+    if held is None or held.signed.change != change:
+        preimage = SignedChange(change, NO_SIGNATURE).preimage(members.chain_id)
+        leaves = () if prepared is None else state.slot.blocks[prepared.certificate.digest].leaves
+        held = ViewChange(SignedChange(change, members.sign(preimage)), leaves)
+        state.changes[members.position] = held
+        state.review_due = True
+    return held
+
+
+def enter(state: State, view: int, base: int, selected: bytes, new_view: NewView | None) -> None:
+    """Enter a view that a NEW-VIEW, or a commit certificate of this view, has opened."""
+    state.view, state.entered, state.new_view = view, True, new_view
+    state.base, state.selected = base, selected
+    state.stays_until_ms = state.now_ms + VIEW_MS_MIN
+    state.complaints.clear()
+    state.slot.forget_proposals()
+    state.review_due = True
+    state.asked_if_alive = False
+    for timer in (BLOCK, NEW_VIEW, RESEND):
+        state.timers.clear(timer)
+    state.effects.append(ViewEntered(view, state.members.names[state.primary]))
+
+
+def enter_proven(state: State, certificate: Certificate) -> bool:
+    """Enter the view of our head's certificate unless we are in it. Return True if entered; then the caller logs it.
+
+    A commit in a view proves that the view allowed this block. If an earlier view had committed a block at the next
+    height, every NEW-VIEW of this view would have started above this block.
+    """
+    assert certificate.height == state.head.height
+    if certificate.view < state.view or (certificate.view == state.view and state.entered):
+        return False
+    # Keep the certificate of the later view: it lets others enter that view too.
+    state.head = replace(state.head, certificate=certificate)
+    enter(state, certificate.view, certificate.height, ZERO_DIGEST, None)
+    return True
+
+
+def check_votes_shown(state: State, certificate: Certificate, kind: VoteType) -> None:
+    """Compare the votes in a valid certificate with those that we know.
+
+    Halt if it contains a vote of ours that our log lacks. Accuse members that have sent us a different vote.
+    """
+    state.halt_if_vote_missing(certificate, kind)
+    for held, shown in state.ballots.contradictions(certificate, kind):
+        accuse(state, held, shown)
+
+
+def use_commit_certificate(state: State, certificate: Certificate, witness: int) -> None:
+    """Use a valid commit certificate that a validator has shown: to commit, to catch up, or to enter its view."""
+    check_votes_shown(state, certificate, VoteType.COMMIT)
+    state.note_certified(certificate, (witness,))
+    if certificate.height > state.head.height:
+        if certificate.height == state.height and state.slot.decided is None:
+            state.slot.decided = certificate
+        elif certificate.height > state.height:
+            state.catch_up()
+    elif certificate.height == state.head.height and enter_proven(state, certificate):
+        state.persist(state.view_record())
+
+
+def on_view_change(state: State, position: int, message: ViewChange) -> None:
+    """Keep the newest valid VIEW-CHANGE of each validator. Nothing in an invalid one is used."""
+    change = message.signed.change
+    if change.signer != position:
+        state.fault(position, "a VIEW-CHANGE of another member")
+        return
+    held = state.changes.get(position)
+    newest = (-1, -1) if held is None else (held.signed.change.view, held.signed.change.height)
+    if (change.view, change.height) > newest:
+        objection = change_objection(state.members, message.signed) or _leaves_objection(message)
+        if objection is not None:
+            state.fault(position, objection)
+            return
+        state.changes[position] = message
+        state.review_due = True
+        _learn_from(state, message.signed)
+    # Two replicas that wait for the same view do not answer each other, because that would never end.
+    is_behind = change.view < state.view or (change.view == state.view and state.entered)
+    if is_behind and change.height == state.head.height:
+        send_missing(state, position, change.view, False, ZERO_DIGEST)
+
+
+def _leaves_objection(message: ViewChange) -> str | None:
+    prepared = message.signed.change.prepared
+    if prepared is None:
+        return "a VIEW-CHANGE with leaves of no block" if message.leaves else None
+    # Attack: with forged leaves, the new primary would propose a block that nobody can check.
+    if len(message.leaves) != prepared.header.tx_count or transactions_root(message.leaves) != prepared.header.tx_root:
+        return "a VIEW-CHANGE with leaves that its header does not name"
+    return None
+
+
+def _learn_from(state: State, signed: SignedChange) -> None:
+    change = signed.change
+    if change.prepared is not None:
+        check_votes_shown(state, change.prepared.certificate, VoteType.PREPARE)
+    if change.certificate is not None:
+        use_commit_certificate(state, change.certificate, change.signer)
+
+
+def on_new_view(state: State, position: int, message: NewView) -> None:
+    """Enter a view if its primary shows a quorum for it. Any member may pass a NEW-VIEW on."""
+    if message.view < state.view or not message.changes:
+        return
+    base, prepared = select(message.changes)
+    # A view can be opened by two quorums. The one with the higher base binds us, unless it is below our head.
+    if message.view == state.view and state.entered and (base <= state.base or base < state.head.height):
+        return
+    objection = new_view_objection(state.members, message, lambda signed: _is_known(state, signed))
+    if objection is not None:
+        state.fault(position, objection)
+        return
+    enter(state, message.view, base, selected_digest(prepared), message)
+    state.persist(state.view_record())
+    for signed in message.changes:
+        _learn_from(state, signed)
+
+
+def _is_known(state: State, signed: SignedChange) -> bool:
+    held = state.changes.get(signed.change.signer)
+    return held is not None and held.signed == signed
+
+
+def review_changes(state: State) -> None:
+    """Look at the changes that we hold: follow others to a later view, wait for it, or open it as its primary."""
+    if not state.review_due or not state.may_vote:
+        return
+    state.review_due = False
+    ahead = sorted(_views(state, at_least=state.view + 1), reverse=True)
+    if len(ahead) > state.members.faults_tolerated:
+        # Of f + 1 members one is honest and had a good reason to leave. We go to the highest view that f + 1 of them
+        # have reached. Attack: a single liar names a huge view.
+        leave(state, ahead[state.members.faults_tolerated], "enough other members have left")
+    if state.entered:
+        return
+    if len(_views(state, at_least=state.view)) >= state.members.quorum and not state.timers.is_set(NEW_VIEW):
+        state.timers.set(NEW_VIEW, state.now_ms + state.timeout.current_ms())
+    _open_view(state)
+
+
+def join_lone_member(state: State) -> None:
+    """Go to the next view if a member waits there. Called before each STATUS.
+
+    That member cannot come back, because its VIEW-CHANGE binds it. It timed out too early, or its clock was wrong.
+    Attack: a liar asks for one view after the other. So each view lasts ``VIEW_MS_MIN``, and first commits a block if
+    one is due.
+    """
+    if not (state.entered and state.may_vote and state.is_awaited) or state.now_ms < state.stays_until_ms:
+        return
+    if not state.progress_due or state.has_committed_in_view:
+        leave(state, state.view + 1, "a member waits alone in the next view")
+
+
+def _views(state: State, at_least: int) -> list[int]:
+    views = [message.signed.change.view for message in state.changes.values()]
+    return [view for view in views if view >= at_least]
+
+
+def _open_view(state: State) -> None:
+    """Open the view that we wait for, if a quorum wants it and we are its primary."""
+    members = state.members
+    assert members.position is not None, "an observer changes no view"
+    own_change(state)
+    held = [message.signed for _, message in sorted(state.changes.items())]
+    changes = tuple(signed for signed in held if signed.change.view == state.view)
+    if len(changes) < members.quorum:
+        return
+    base, prepared = select(changes)
+    if members.primary(state.view, base + 1) != members.position:
+        return
+    unsigned = NewView(members.epoch, members.position, state.view, changes, NO_SIGNATURE)
+    signature = members.sign(unsigned.preimage(members.chain_id))
+    new_view = NewView(members.epoch, members.position, state.view, changes, signature)
+    enter(state, state.view, base, selected_digest(prepared), new_view)
+    token = state.persist(state.view_record())
+    state.broadcast(new_view, after=token)
+
+
+def accuse(state: State, first: Vote, second: Vote) -> None:
+    """Report two votes that contradict each other. A primary that proposes two blocks loses its view."""
+    if second.signer in state.slot.accused:
+        return
+    state.slot.accused.add(second.signer)
+    state.effects.append(Accuse(state.members.names[second.signer], encode(first), encode(second)))
+    in_view = state.entered and (second.view, second.height) == (state.view, state.height)
+    if in_view and second.kind is VoteType.PROPOSAL and state.may_vote:
+        leave(state, state.view + 1, "the primary proposed two blocks")
+
+
+def ask_if_ahead(state: State, position: int, view: int, height: int) -> None:
+    """Ask a validator for help if it votes in a later view or at a later height."""
+    if view > state.view or height > state.height + 1:
+        ask_for_help(state, position)
+
+
+def select(changes: Iterable[SignedChange]) -> tuple[int, Prepared | None]:
+    """Return the height on which the view opens, and the block that it must propose again above it, if any.
+
+    Changes of members below that height say nothing about the next one.
+    """
+    brought = [signed.change for signed in changes]
+    base = max(change.height for change in brought)
+    prepared = [change.prepared for change in brought if change.height == base and change.prepared is not None]
+    if not prepared:
+        return base, None
+    return base, max(prepared, key=lambda candidate: (candidate.certificate.view, candidate.certificate.digest))
+
+
+def selected_digest(prepared: Prepared | None) -> bytes:
+    """Return the digest of the block that must be proposed again, or zero."""
+    return ZERO_DIGEST if prepared is None else prepared.certificate.digest
+
+
+def change_objection(members: Membership, signed: SignedChange) -> str | None:
+    """Return what is wrong with a change, or None. Checks its signature and both certificates."""
+    change = signed.change
+    if change.epoch != members.epoch or change.view == 0:
+        return "a change into no view of this epoch"
+    if not members.has_signed(change.signer, signed):
+        return "a change with a bad signature"
+    certificate = change.certificate
+    if members.certified_height(certificate) != change.height:
+        return "a change without the certificate of its height"
+    if certificate is not None and not members.is_certificate(certificate, VoteType.COMMIT):
+        return "a change with a bad commit certificate"
+    return None if change.prepared is None else _prepared_objection(members, signed, change.prepared)
+
+
+def _prepared_objection(members: Membership, signed: SignedChange, prepared: Prepared) -> str | None:
+    certificate, header = prepared.certificate, prepared.header
+    change = signed.change
+    if certificate.height != change.height + 1 or certificate.view >= change.view:
+        return "a change with a prepared certificate of another height or of no earlier view"
+    if header.height != certificate.height or header.digest() != certificate.digest:
+        return "a change with a header that its prepared certificate does not name"
+    if not members.is_certificate(certificate, VoteType.PREPARE):
+        return "a change with a bad prepared certificate"
+    return None
+
+
+def new_view_objection(members: Membership, new_view: NewView, is_known: Callable[[SignedChange], bool]) -> str | None:
+    """Return what is wrong with a NEW-VIEW, or None. ``is_known`` tells which changes were already found valid."""
+    signers = [signed.change.signer for signed in new_view.changes]
+    if len(signers) < members.quorum or any(a >= b for a, b in pairwise(signers)):
+        return "a NEW-VIEW without a quorum of distinct changes in order"
+    if new_view.view == 0 or any(signed.change.view != new_view.view for signed in new_view.changes):
+        return "a NEW-VIEW with changes into another view"
+    base, _ = select(new_view.changes)
+    if new_view.signer != members.primary(new_view.view, base + 1):
+        return "a NEW-VIEW from a member that is not its primary"
+    if not members.has_signed(new_view.signer, new_view):
+        return "a NEW-VIEW with a bad signature"
+    for signed in new_view.changes:
+        if not is_known(signed):
+            objection = change_objection(members, signed)
+            if objection is not None:
+                return objection
+    return None
+
+
+def complain(state: State) -> None:
+    """Broadcast that our host has found the primary to leave out transactions."""
+    if state.members.position is None or state.is_primary or not state.entered or not state.may_vote:
+        return
+    state.broadcast(Complaint(state.members.epoch, state.view, state.height))
+    _count_complaint(state, state.members.position)
+
+
+def on_complaint(state: State, position: int, message: Complaint) -> None:
+    """Count a complaint about the current primary. Members repeat their complaint while the reason lasts."""
+    if message.epoch != state.members.epoch:
+        return
+    if message.view > state.view:
+        ask_for_help(state, position)
+    elif message.view == state.view and state.members.primary(message.view, message.height) == state.primary:
+        _count_complaint(state, position)
+
+
+def _count_complaint(state: State, position: int) -> None:
+    state.complaints.add(position)
+    if len(state.complaints) > state.members.faults_tolerated and state.entered and state.may_vote:
+        leave(state, state.view + 1, "the primary keeps leaving out transactions")
+
+
+# --- JOIN voting ------------------------------------------------------------------------------------------------------
+# The normal case: from a proposal to a committed block.
+#
+# Each rule looks at the state and does its step if it is due. All rules run in order after every event, so messages,
+# checks and executions may arrive in any order.
+
+
+def advance(state: State) -> None:
+    """Apply the rules until nothing more is due."""
+    while True:
+        review_changes(state)
+        adopt(state)
+        check(state)
+        prepare(state)
+        execute(state)
+        note_prepared(state)
+        commit(state)
+        if not decide(state) and not (state.review_due and state.may_vote):
+            return
+
+
+def adopt(state: State) -> None:
+    """Choose the block to vote on: the proposal of this view's primary, or our own if we are the primary."""
+    slot = state.slot
+    if slot.block is not None or not state.entered or state.head.height < state.base:
+        return
+    if slot.prepared is not None and slot.prepared.certificate.view == state.view:
+        set_block(state, slot.blocks[slot.prepared.certificate.digest])
+    elif state.is_primary:
+        adopt_own(state)
+    else:
+        held = state.proposals.get((state.height, state.primary))
+        if held is not None and held[0].view == state.view:
+            adopt_proposal(state, *held)
+
+
+def adopt_own(state: State) -> None:
+    """As the primary: continue with our proposal, repeat the block that the view requires, or ask for a draft."""
+    slot = state.slot
+    own = state.own_vote(VoteType.PREPARE)
+    digest = state.required if own is None else own.digest
+    if digest != ZERO_DIGEST:
+        block = slot.blocks.get(digest) or _block_from_changes(state, digest)
+        if block is not None:
+            set_block(state, block)
+    elif state.may_vote and slot.drafting != (state.view, state.height):
+        slot.drafting = (state.view, state.height)
+        state.effects.append(Draft(state.view, state.height))
+
+
+def _block_from_changes(state: State, digest: bytes) -> Block | None:
+    """Return a block that a VIEW-CHANGE contains."""
+    for _, message in sorted(state.changes.items()):
+        prepared = message.signed.change.prepared
+        if prepared is not None and prepared.certificate.digest == digest:
+            return Block(prepared.header, digest, message.leaves, b"")
+    return None
+
+
+def adopt_proposal(state: State, proposal: Proposal, digest: bytes) -> None:
+    """As a backup: accept a proposal that this view allows. An invalid proposal makes us leave the view."""
+    primary, required, header = state.primary, state.required, proposal.header
+    if required == ZERO_DIGEST and header.first_view != proposal.view:
+        # A block of an earlier view is allowed only by a NEW-VIEW that requires it. That may still arrive.
+        return
+    ballot = state.ballots.ballot(primary, VoteType.PREPARE)
+    if ballot is None or ballot.statement != (state.view, digest, ZERO_DIGEST) or not state.ballots.is_signed(ballot):
+        del state.proposals[(state.height, primary)]
+        return
+    objection = "a proposal of another block than its view requires" if required not in (ZERO_DIGEST, digest) else None
+    objection = objection or header_objection(state, header, len(proposal.leaves))
+    if objection is not None:
+        state.fault(primary, objection)
+        del state.proposals[(state.height, primary)]
+        if state.may_vote:
+            leave(state, state.view + 1, f"the primary sent {objection}")
+        return
+    block = state.slot.blocks.get(digest)
+    if block is None:
+        block = Block(header, digest, proposal.leaves, proposal.bodies)
+    set_block(state, block)
+
+
+def check(state: State) -> None:
+    """Ask the host to check another member's block before we vote for it. Our own draft needs no check."""
+    slot, block = state.slot, state.slot.block
+    if block is None or block.checked or block.refused:
+        return
+    if slot.checking is None or slot.checking.digest != block.digest:
+        certified = _is_certified(state, block)
+        slot.checking = PendingCheck(block.digest, certified)
+        voters = [voter for voter in state.ballots.voters(block.digest) if voter != state.members.position]
+        if slot.prepared is not None and slot.prepared.certificate.digest == block.digest:
+            voters += slot.prepared.certificate.signers
+        holders = dict.fromkeys(state.members.names[voter] for voter in [state.primary, *voters])
+        holders.pop(state.members.name, None)
+        state.effects.append(Check(block.header, block.leaves, block.bodies, certified, tuple(holders)))
+
+
+def _is_certified(state: State, block: Block) -> bool:
+    prepared = state.slot.prepared
+    return block.digest == state.required or (prepared is not None and prepared.certificate.digest == block.digest)
+
+
+def on_checked(state: State, digest: bytes, refusal: str | None) -> None:
+    """Store the host's verdict. If it refuses the block, leave the view."""
+    slot = state.slot
+    asked = slot.checking
+    if asked is None or asked.digest != digest:
+        return
+    slot.checking = None
+    block = slot.blocks.get(digest)
+    if block is None:
+        return
+    if refusal is None:
+        block.checked = True
+        # Attack: a liar sends false bodies to replicas that have the real ones, so that these pass the false ones on.
+        block.bodies = b""
+    elif block is slot.block and (asked.certified or not _is_certified(state, block)):
+        block.refused = True
+        # After each primary was refused once, only the timer ends a view. Otherwise, if clocks differ, views would
+        # change at the speed of the network and fill the vote log.
+        if state.may_vote and state.timeout.failed_views < len(state.members.names):
+            leave(state, state.view + 1, f"this node refused the proposed block: {refusal}")
+
+
+def prepare(state: State) -> None:
+    """Vote once for each view and height: as the primary with the proposal, as a backup with PREPARE."""
+    block = state.slot.block
+    if block is None or not block.checked or not state.may_vote or state.own_vote(VoteType.PREPARE) is not None:
+        return
+    kind = VoteType.PROPOSAL if state.is_primary else VoteType.PREPARE
+    vote = state.members.vote(kind, state.view, state.height, block.digest)
+    state.votes[(False, state.view, state.height)] = vote
+    state.ballots.add(vote, verified=True)
+    if kind is VoteType.PREPARE:
+        state.broadcast(vote, after=state.persist(VoteRecord(vote, None, ())))
+        return
+    token = state.persist(VoteRecord(vote, block.header, block.leaves), bodies_of=block.digest)
+    state.broadcast(Proposal(state.view, block.header, block.leaves, block.bodies, vote.signature), after=token)
+
+
+def note_prepared(state: State) -> None:
+    """Keep the prepared certificate once a quorum has voted for the block in this view."""
+    slot, block = state.slot, state.slot.block
+    if block is None or not block.checked:
+        return
+    if slot.prepared is None or slot.prepared.certificate.view < state.view:
+        certificate = state.ballots.prepared(state.view, block.digest)
+        if certificate is not None:
+            slot.prepared = Prepared(certificate, block.header)
+            slot.prepared_logged = False
+
+
+def commit(state: State) -> None:
+    """Vote to commit a block that is prepared in this view and executed. First log its certificate and bodies."""
+    slot = state.slot
+    if slot.prepared is None or slot.executed is None or not state.may_vote or not state.entered:
+        return
+    certificate = slot.prepared.certificate
+    if certificate.view != state.view or certificate.digest != slot.executed[0]:
+        return
+    if state.own_vote(VoteType.COMMIT) is not None:
+        return
+    vote = state.members.vote(VoteType.COMMIT, state.view, state.height, *slot.executed)
+    state.votes[(True, state.view, state.height)] = vote
+    state.ballots.add(vote, verified=True)
+    promise = VoteRecord(vote, None, ())
+    slot.commit_token = state.persist(*state.prepared_records(), promise, bodies_of=certificate.digest)
+    state.broadcast(vote, after=slot.commit_token)
+
+
+def decide(state: State) -> bool:
+    """Commit the block that a quorum of COMMITs names, if our result is the same. Return True if it was committed."""
+    decided = decided_block(state)
+    if decided is None:
+        return False
+    block, certificate = decided
+    latency_ms = None if state.slot.adopted_ms is None else state.now_ms - state.slot.adopted_ms
+    state.effects.append(Deliver(block.header, block.leaves, certificate, state.slot.commit_token))
+    finish_height(state, certificate, latency_ms)
+    return True
+
+
+def finish_height(state: State, certificate: Certificate, latency_ms: int | None = None) -> None:
+    """Make a committed block the head. Either this replica has decided it, or the host has caught up."""
+    state.enter_next_height(CommittedBlock(certificate.height, certificate.digest, certificate.result, certificate))
+    state.timeout.committed(latency_ms)
+    enter_proven(state, certificate)
+    state.truncate()
+    if state.timers.is_set(BLOCK):
+        state.timers.set(BLOCK, state.now_ms + state.timeout.current_ms() // 2)
+
+
+# --- JOIN replica -----------------------------------------------------------------------------------------------------
 
 
 class Pbft(Replica[State]):
@@ -99,11 +645,11 @@ class Pbft(Replica[State]):
                 self.state.work_waiting = waiting
             case Neglected(primary):
                 if primary == self.primary:
-                    view_change.complain(self.state)
+                    complain(self.state)
             case Drafted():
                 on_drafted(self.state, event)
             case Checked(digest, refusal):
-                voting.on_checked(self.state, digest, refusal)
+                on_checked(self.state, digest, refusal)
             case Executed(digest, result):
                 on_executed(self.state, digest, result)
             case Advanced():
@@ -114,7 +660,7 @@ class Pbft(Replica[State]):
                     on_peer_connected(self.state, position)
 
     def _apply_rules(self) -> None:
-        voting.advance(self.state)
+        advance(self.state)
         update_timers(self.state)
 
     def _on_received(self, peer: str, data: bytes) -> None:
@@ -146,15 +692,15 @@ class Pbft(Replica[State]):
                 state.note_height(position, message.height)
                 on_status(state, position, message)
             case ViewChange():
-                view_change.on_view_change(state, position, message)
+                on_view_change(state, position, message)
             case NewView():
-                view_change.on_new_view(state, position, message)
+                on_new_view(state, position, message)
             case Hello():
                 on_hello(state, position, message)
             case Answer():
                 on_answer(state, position, message)
             case Complaint():
-                view_change.on_complaint(state, position, message)
+                on_complaint(state, position, message)
 
     def _on_vote(self, position: int, vote: Vote) -> None:
         is_commit = vote.kind is VoteType.COMMIT
@@ -169,8 +715,8 @@ class Pbft(Replica[State]):
     def _hold(self, vote: Vote) -> None:
         contradicted = self.state.ballots.add(vote)
         if contradicted is not None:
-            view_change.accuse(self.state, contradicted, vote)
-        view_change.ask_if_ahead(self.state, vote.signer, vote.view, vote.height)
+            accuse(self.state, contradicted, vote)
+        ask_if_ahead(self.state, vote.signer, vote.view, vote.height)
 
     def _on_proposal(self, position: int, proposal: Proposal) -> None:
         state, header = self.state, proposal.header
@@ -216,22 +762,22 @@ def on_timer(state: State, name: str) -> None:
     if not state.timers.is_due(name, state.now_ms):
         return
     if name == STATUS:
-        view_change.join_lone_member(state)
+        join_lone_member(state)
         send_status(state)
     elif name == HELLO and not state.started and not state.halted:
         say_hello(state)
     elif name == BLOCK and state.entered and state.progress_due:
         on_block_timeout(state)
     elif name == NEW_VIEW and not state.entered and state.may_vote:
-        view_change.leave(state, state.view + 1, "the next primary did not open its view in time")
+        leave(state, state.view + 1, "the next primary did not open its view in time")
     elif name == RESEND and not state.entered and state.may_vote:
-        view_change.send_view_change(state)
+        send_view_change(state)
 
 
 def on_block_timeout(state: State) -> None:
     """Leave the view if a quorum was heard since we asked, and no commit is missing here. Otherwise ask."""
     if state.asked_if_alive and not state.is_behind and len(state.heard) >= state.members.quorum - 1:
-        view_change.leave(state, state.view + 1, "no block was committed in time")
+        leave(state, state.view + 1, "no block was committed in time")
         return
     state.asked_if_alive = True
     state.heard.clear()
@@ -264,7 +810,7 @@ def on_status(state: State, position: int, message: Status) -> None:
         if not state.members.is_certificate(certificate, VoteType.COMMIT):
             state.fault(position, "a STATUS with a bad certificate")
             return
-        view_change.use_commit_certificate(state, certificate, position)
+        use_commit_certificate(state, certificate, position)
     if message.view > state.view:
         ask_for_help(state, position)
     if message.ask is not Ask.NOBODY and state.members.position is not None:
@@ -291,8 +837,8 @@ def on_advanced(state: State, event: Advanced) -> None:
     certificate = event.certificate
     assert certificate.height == event.header.height, "the certificate must belong to the block"
     if certificate.height > state.head.height:
-        view_change.check_votes_shown(state, certificate, VoteType.COMMIT)
-        voting.finish_height(state, certificate)
+        check_votes_shown(state, certificate, VoteType.COMMIT)
+        finish_height(state, certificate)
 
 
 def on_peer_connected(state: State, position: int) -> None:
@@ -323,7 +869,7 @@ def restore(state: State, on_disk: OnDisk) -> None:
     own = state.own_vote(VoteType.PREPARE)
     state.slot.forget_proposals(None if own is None else own.digest)
     if state.head.certificate is not None:
-        view_change.enter_proven(state, state.head.certificate)
+        enter_proven(state, state.head.certificate)
 
 
 def _restore_record(state: State, record: Record) -> None:
@@ -412,7 +958,7 @@ def resend_promises(state: State) -> None:
     """Send our votes and our VIEW-CHANGE from before the start again, byte for byte."""
     state.review_due = True
     if not state.entered:
-        view_change.send_view_change(state)
+        send_view_change(state)
     for message in votes_in_flight(state):
         state.broadcast(message)
     state.broadcast(status(state, Ask.HELPERS))

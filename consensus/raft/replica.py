@@ -3,8 +3,12 @@
 from consensus.engine import (
     Accuse,
     Advanced,
+    Check,
     Checked,
     Confirm,
+    Confirmed,
+    Deliver,
+    Draft,
     Drafted,
     Event,
     Executed,
@@ -17,9 +21,9 @@ from consensus.engine import (
     TimerFired,
     WorkWaiting,
 )
-from consensus.raft import elections, voting
 from consensus.raft.state import (
     MESSAGE,
+    READS_MAX,
     RECORD,
     TERMS_AHEAD_MAX,
     Answer,
@@ -51,15 +55,352 @@ from consensus.replica import (
     VOTE_MISSING,
     Block,
     CommittedBlock,
+    PendingCheck,
     Replica,
+    Slot,
+    decided_block,
+    execute,
+    header_objection,
     on_drafted,
     on_executed,
     read_vote_log,
     say_hello,
+    set_block,
 )
 from consensus.votes import HEIGHTS_HELD, Ask, HaltRecord, Hello, Membership, Proposal, Vote, VoteRecord, proposal_vote
 from storage.schema.block import ZERO_DIGEST, Certificate, ValidatorSet, VoteType
 from storage.schema.codec import DecodeError, encode
+
+# --- JOIN voting ------------------------------------------------------------------------------------------------------
+# The normal case: a majority accepts and executes the leader's block, and confirms reads.
+#
+# A COMMIT says that its signer has the block, its bodies and its result on disk. Votes of different terms are never
+# counted together. So a block of an earlier leader is committed only after it was proposed again in a later term.
+
+
+def advance(state: State) -> None:
+    """Apply the rules until nothing more is due."""
+    while True:
+        adopt(state)
+        check(state)
+        propose(state)
+        execute(state)
+        commit(state)
+        if not decide(state):
+            break
+    transfer_leadership(state)
+
+
+def adopt(state: State) -> None:
+    """Choose the block to vote on. A leader takes the block that it has accepted before, or else drafts one."""
+    slot = state.slot
+    if slot.block is not None or not state.entered:
+        return
+    if not state.is_primary:
+        held = state.proposals.get((state.height, state.primary))
+        if held is not None and held[0].view == state.view:
+            adopt_proposal(state, *held)
+        return
+    accepted = state.accepted
+    if accepted is not None:
+        # Other members may already have committed this block, so every later leader must propose it again.
+        set_block(state, slot.blocks[accepted.digest])
+    elif state.may_vote and not state.leaving and slot.drafting != (state.view, state.height):
+        slot.drafting = (state.view, state.height)
+        state.effects.append(Draft(state.view, state.height))
+
+
+def adopt_proposal(state: State, proposal: Proposal, digest: bytes) -> None:
+    """As a follower: accept the proposal of this term's leader."""
+    leader, header = state.primary, proposal.header
+    ballot = state.ballots.ballot(leader, VoteType.PROPOSAL)
+    objection = header_objection(state, header, len(proposal.leaves))
+    if header.first_view > proposal.view:
+        objection = "a proposal that was first made in a later term"
+    is_signed = ballot is not None and ballot.statement == (state.view, digest, ZERO_DIGEST)
+    if ballot is None or not is_signed or not state.ballots.is_signed(ballot) or objection is not None:
+        del state.proposals[(state.height, leader)]
+        if objection is not None:
+            state.fault(leader, objection)
+        return
+    block = state.slot.blocks.get(digest)
+    set_block(state, block or Block(header, digest, proposal.leaves, proposal.bodies))
+
+
+def check(state: State) -> None:
+    """Ask the host to check the block before we vote for it."""
+    slot, block = state.slot, state.slot.block
+    if block is None or block.checked or block.refused:
+        return
+    if slot.checking is None or slot.checking.digest != block.digest:
+        # A block of an earlier term, or one that we have voted for, may already be decided. Its time was checked when
+        # it first arrived and must not be checked again.
+        accepted = state.accepted
+        is_known = accepted is not None and accepted.digest == block.digest
+        slot.checking = PendingCheck(block.digest, certified=is_known or block.header.first_view != state.view)
+        voters = [voter for voter in state.ballots.voters(block.digest) if voter != state.members.position]
+        holders = dict.fromkeys(state.members.names[voter] for voter in [state.primary, *voters])
+        holders.pop(state.members.name, None)
+        state.effects.append(
+            Check(block.header, block.leaves, block.bodies, slot.checking.certified, tuple(holders)),
+        )
+
+
+def on_checked(state: State, digest: bytes, refusal: str | None) -> None:
+    """Store the host's verdict. If it refuses the block, do not wait any longer for this leader."""
+    asked = state.slot.checking
+    if asked is None or asked.digest != digest:
+        return
+    state.slot.checking = None
+    block = state.slot.blocks.get(digest)
+    if block is None:
+        return
+    if refusal is None:
+        block.checked = True
+    elif block is state.slot.block:
+        block.refused = True
+        # After each member was refused once, for example because clocks differ, only the timer ends a term.
+        if state.progress_due and not asked.certified and state.timeout.failed_views < len(state.members.names):
+            state.waiting_since_ms = state.now_ms - state.timeout.current_ms()
+
+
+def propose(state: State) -> None:
+    """As the leader: vote for this block in this term, and send it to everybody."""
+    block = state.slot.block
+    if block is None or not block.checked or not state.is_leader or state.own_vote(VoteType.PROPOSAL) is not None:
+        return
+    vote = state.members.vote(VoteType.PROPOSAL, state.view, state.height, block.digest)
+    token = _promise(state, block, vote.kind)
+    state.broadcast(Proposal(state.view, block.header, block.leaves, block.bodies, vote.signature), after=token)
+
+
+def commit(state: State) -> None:
+    """Accept the block of this term once it is executed. It is logged with its bodies before the COMMIT is sent."""
+    block, executed = state.slot.block, state.slot.executed
+    if block is None or executed is None or executed[0] != block.digest or not state.may_vote or not state.entered:
+        return
+    if state.own_vote(VoteType.COMMIT) is not None or (state.is_primary and state.own_vote(VoteType.PROPOSAL) is None):
+        return
+    state.slot.commit_token = _promise(state, block, VoteType.COMMIT, executed[1])
+    vote = state.own_vote(VoteType.COMMIT)
+    assert vote is not None, "it was just cast"
+    state.broadcast(vote, after=state.slot.commit_token)
+
+
+def _promise(state: State, block: Block, kind: VoteType, result: bytes = ZERO_DIGEST) -> int | None:
+    vote = state.members.vote(kind, state.view, state.height, block.digest, result)
+    state.votes[(kind is VoteType.COMMIT, state.view, state.height)] = vote
+    state.ballots.add(vote, verified=True)
+    if block.digest in state.slot.bodies_logged:
+        return state.persist(VoteRecord(vote, None, ()))
+    return state.persist(VoteRecord(vote, block.header, block.leaves), bodies_of=block.digest)
+
+
+def decide(state: State) -> bool:
+    """Commit the block that a majority of COMMITs of one term names. Return True if a height was committed."""
+    decided = decided_block(state)
+    if decided is None:
+        return False
+    block, certificate = decided
+    latency_ms = None if state.slot.adopted_ms is None else state.now_ms - state.slot.adopted_ms
+    state.effects.append(Deliver(block.header, block.leaves, certificate, state.slot.commit_token))
+    finish_height(state, certificate, latency_ms)
+    return True
+
+
+def finish_height(state: State, certificate: Certificate, latency_ms: int | None = None) -> None:
+    """Make a committed block the head. Either this replica has decided it, or the host has caught up."""
+    state.set_head(CommittedBlock(certificate.height, certificate.digest, certificate.result, certificate), Slot())
+    state.timeout.committed(latency_ms)
+    # A running election continues: the candidate may not know of this commit.
+    if state.entered:
+        state.restart_wait()
+    state.follow(certificate.view)
+    state.truncate()
+    if state.timers.is_set(QUORUM):
+        state.timers.set(QUORUM, state.now_ms + state.timeout.current_ms() // 2)
+
+
+def transfer_leadership(state: State) -> None:
+    """As a leader whose host is about to stop: let another member take over once no block is in flight."""
+    if not state.leaving or not state.is_leader or state.slot.block is not None:
+        return
+    count, position = len(state.members.names), state.primary
+    others = [(position + step) % count for step in range(1, count)]
+    level = [other for other in others if state.heights.get(other, 0) >= state.head.height]
+    for successor in (level or others)[:1]:
+        state.send(successor, status(state, Ask.NOBODY))
+        state.send(successor, TakeOver(state.members.epoch, state.view))
+    state.stop_leading("this node is about to stop")
+
+
+# --- Linearizable reads -----------------------------------------------------------------------------------------------
+# A node serves a read once it has committed the highest height that a majority reports. A majority has voted for each
+# committed block. So in any majority that is asked afterwards, at least one member answers with that height or a higher
+# one. This needs neither a leader nor a clock. A lease would need both.
+
+
+def start_read(state: State, number: bytes) -> None:
+    """Ask everybody how far they have voted.
+
+    ``number`` was never used before, so late answers to other reads do not count.
+    """
+    if state.members.position is None:
+        return
+    state.reads[number] = (set(), _voted_height(state))
+    while len(state.reads) > READS_MAX:
+        del state.reads[next(iter(state.reads))]
+    state.broadcast(Read(state.members.epoch, number))
+    _finish_if_answered(state, number)
+
+
+def _voted_height(state: State) -> int:
+    return state.head.height if state.accepted is None else state.height
+
+
+def on_read(state: State, position: int, message: Read) -> None:
+    """Answer how far we have voted. A replica that may have forgotten its votes does not answer."""
+    if state.may_vote:
+        state.send(position, ReadAnswer(state.members.epoch, message.number, _voted_height(state)))
+
+
+def on_read_answer(state: State, position: int, message: ReadAnswer) -> None:
+    """Count an answer."""
+    if message.number in state.reads:
+        answered, height = state.reads[message.number]
+        state.reads[message.number] = ({*answered, position}, max(height, message.height))
+        _finish_if_answered(state, message.number)
+
+
+def _finish_if_answered(state: State, number: bytes) -> None:
+    answered, height = state.reads[number]
+    if state.may_vote and len(answered) + 1 >= state.members.quorum:
+        del state.reads[number]
+        state.effects.append(Confirmed(number, height))
+
+
+# --- JOIN elections ---------------------------------------------------------------------------------------------------
+# Elections: ask for support (pre-vote), stand for election, support a candidate, and start to lead.
+#
+# Each term belongs to one member, so two candidates never share the votes of a term. The member that gets a majority for
+# the higher term leads. A member supports only candidates whose log goes at least as far as its own, and does not vote in
+# a lower term afterwards.
+
+
+def next_term(state: State) -> int:
+    """Return our lowest term above all terms that we have heard of."""
+    first = max(state.view, state.highest_term) + 1
+    count = len(state.members.names)
+    terms = range(first, first + count)
+    return next(term for term in terms if state.members.primary(term, state.height) == state.members.position)
+
+
+def ask_for_prevotes(state: State) -> None:
+    """Ask whether a majority would support us. This disturbs nobody, because no term changes yet."""
+    assert state.may_vote, "a replica that may not vote cannot lead"
+    state.prevote_term = next_term(state)
+    state.prevote_supporters.clear()
+    state.broadcast(_candidacy(state, state.prevote_term, binding=False))
+    _count_prevotes(state)
+
+
+def stand_for_election(state: State, term: int, reason: str) -> None:
+    """Bind ourselves to one of our terms, and ask the others for support."""
+    assert state.may_vote, "a candidacy is a promise"
+    assert term > state.view, "terms only grow"
+    state.timeout.failed_views += 1
+    state.bind(term, reason)
+    send_candidacy(state)
+    _count_supporters(state)
+
+
+def send_candidacy(state: State) -> None:
+    """Send our binding candidacy to everybody. A timer repeats this."""
+    state.broadcast(_candidacy(state, state.view, binding=True), after=state.last_token())
+    state.timers.set(RESEND, state.now_ms + state.timeout.current_ms() // 2)
+
+
+def is_candidate(state: State) -> bool:
+    """Tell whether we stand for election in the current term and were not elected yet."""
+    return state.may_vote and not state.entered and state.is_primary
+
+
+def _candidacy(state: State, term: int, *, binding: bool) -> Candidacy:
+    height, accepted = state.log_position
+    return Candidacy(state.members.epoch, term, binding, height, None if accepted < 0 else accepted)
+
+
+def on_candidacy(state: State, position: int, message: Candidacy) -> None:
+    """Support a candidate whose log goes at least as far as ours. Otherwise send it our STATUS."""
+    if state.members.primary(message.view, message.height + 1) != position:
+        state.fault(position, "a candidacy for another member's term")
+        return
+    if not state.may_vote:
+        return
+    accepted = -1 if message.accepted is None else message.accepted
+    if (message.height, accepted) < state.log_position or message.view < state.view:
+        state.send(position, status(state, Ask.NOBODY))
+    elif message.binding:
+        if message.view == state.view and state.entered:
+            return  # The candidate was already elected, with or without our support.
+        is_later = message.view > state.view
+        token = state.bind(message.view, "another member stands for election") if is_later else state.last_token()
+        state.send(position, Support(state.members.epoch, message.view, True), after=token)
+    elif message.view > state.view and not _trusts_leader(state):
+        state.send(position, Support(state.members.epoch, message.view, False))
+
+
+def _trusts_leader(state: State) -> bool:
+    """Tell whether the leader of our term seems to work, so that no successor is needed.
+
+    If nothing is due here we cannot know, so we ask the leader for a sign of life.
+    """
+    if not state.entered:
+        return False
+    if state.is_primary or state.progress_due:
+        return not state.has_waited_half
+    state.suspects_leader = True
+    state.send(state.primary, status(state, Ask.EVERYBODY))
+    return True
+
+
+def on_support(state: State, position: int, message: Support) -> None:
+    """Count a member that supports us, or would do so."""
+    if message.binding and message.view == state.view and is_candidate(state):
+        state.supporters.add(position)
+        _count_supporters(state)
+    elif not message.binding and message.view == state.prevote_term:
+        state.prevote_supporters.add(position)
+        _count_prevotes(state)
+
+
+def _count_prevotes(state: State) -> None:
+    if state.prevote_term is not None and len(state.prevote_supporters) + 1 >= state.members.quorum and state.may_vote:
+        stand_for_election(state, max(state.prevote_term, next_term(state)), "the leader did not answer in time")
+
+
+def _count_supporters(state: State) -> None:
+    if len(state.supporters) + 1 >= state.members.quorum:
+        token = state.lead()
+        state.broadcast(status(state, Ask.HELPERS), after=token)
+
+
+def join_lone_member(state: State) -> None:
+    """As the leader: stand for election again, above the term that a member is bound to. Called before each STATUS.
+
+    That member lost its election, and cannot come back to our term. Each term first commits a block if one is due.
+    """
+    if state.is_leader and state.is_awaited and (not state.progress_due or state.has_committed_in_view):
+        stand_for_election(state, next_term(state), "a member waits alone in a later term")
+
+
+def on_take_over(state: State, position: int, message: TakeOver) -> None:
+    """Stand for election at once, because our leader is about to stop."""
+    if message.view == state.view and position == state.primary and state.may_vote and state.entered:
+        stand_for_election(state, next_term(state), "the leader is about to stop")
+
+
+# --- JOIN replica -----------------------------------------------------------------------------------------------------
 
 
 class Raft(Replica[State]):
@@ -100,7 +441,7 @@ class Raft(Replica[State]):
             case Drafted():
                 on_drafted(state, event)
             case Checked(digest, refusal):
-                voting.on_checked(state, digest, refusal)
+                on_checked(state, digest, refusal)
             case Executed(digest, result):
                 on_executed(state, digest, result)
             case Advanced():
@@ -113,12 +454,12 @@ class Raft(Replica[State]):
                 state.leaving = True
                 state.slot.drafting = None  # Ignore the draft that the host may still be building.
             case Confirm(number):
-                voting.start_read(state, number)
+                start_read(state, number)
             case _:
                 pass  # Neglected: under Raft nobody lies, so the leader leaves nothing out.
 
     def _apply_rules(self) -> None:
-        voting.advance(self.state)
+        advance(self.state)
         update_timers(self.state)
 
     def _on_received(self, peer: str, data: bytes) -> None:
@@ -149,19 +490,19 @@ class Raft(Replica[State]):
                 state.note_height(position, message.height)
                 on_status(state, position, message)
             case Candidacy():
-                elections.on_candidacy(state, position, message)
+                on_candidacy(state, position, message)
             case Support():
-                elections.on_support(state, position, message)
+                on_support(state, position, message)
             case Hello():
                 on_hello(state, position, message)
             case Answer():
                 on_answer(state, position, message)
             case TakeOver():
-                elections.on_take_over(state, position, message)
+                on_take_over(state, position, message)
             case Read():
-                voting.on_read(state, position, message)
+                on_read(state, position, message)
             case ReadAnswer():
-                voting.on_read_answer(state, position, message)
+                on_read_answer(state, position, message)
 
     def _on_vote(self, position: int, vote: Vote) -> None:
         if vote.signer != position or vote.kind is not VoteType.COMMIT or vote.result == ZERO_DIGEST:
@@ -243,7 +584,7 @@ def on_timer(state: State, name: str) -> None:
     if not state.timers.is_due(name, state.now_ms):
         return
     if name == STATUS:
-        elections.join_lone_member(state)
+        join_lone_member(state)
         send_status(state)
     elif name == HELLO and not state.started and not state.halted:
         say_hello(state)
@@ -251,8 +592,8 @@ def on_timer(state: State, name: str) -> None:
         on_block_timeout(state)
     elif name == QUORUM and state.is_leader and state.progress_due:
         check_quorum(state)
-    elif name == RESEND and elections.is_candidate(state):
-        elections.send_candidacy(state)
+    elif name == RESEND and is_candidate(state):
+        send_candidacy(state)
 
 
 def on_block_timeout(state: State) -> None:
@@ -263,7 +604,7 @@ def on_block_timeout(state: State) -> None:
         state.catch_up(again=True)
         state.restart_wait()
         return
-    elections.ask_for_prevotes(state)
+    ask_for_prevotes(state)
     if state.prevote_term is not None:
         state.timers.set(BLOCK, state.now_ms + state.timeout.current_ms() // 2)
 
@@ -342,7 +683,7 @@ def on_advanced(state: State, event: Advanced) -> None:
     assert certificate.height == event.header.height, "the certificate must belong to the block"
     if certificate.height > state.head.height:
         state.halt_if_vote_missing(certificate, VoteType.COMMIT)
-        voting.finish_height(state, certificate)
+        finish_height(state, certificate)
 
 
 def on_peer_connected(state: State, position: int) -> None:

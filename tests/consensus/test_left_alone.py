@@ -1,7 +1,7 @@
 """A member that has left its view alone cannot come back. The others go to it, but a liar cannot hurry them."""
 
 from consensus.engine import ViewEntered, ViewLeft
-from consensus.pbft.view_change import VIEW_MS_MIN
+from consensus.pbft.replica import VIEW_MS_MIN
 from tests.consensus.raft_bench import RaftBench, candidacies
 from tests.consensus.replica_bench import Bench, of_kind, views_asked_for
 

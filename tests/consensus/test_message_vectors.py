@@ -2,8 +2,8 @@ from typing import Any
 
 import pytest
 
+from consensus.pbft.replica import change_objection, new_view_objection
 from consensus.pbft.state import MESSAGE, RECORD, Answer, NewView, PreparedRecord, Status, ViewChange, ViewRecord
-from consensus.pbft.view_change import change_objection, new_view_objection
 from consensus.votes import Membership, Proposal, Vote, proposal_vote
 from storage.schema.block import ValidatorSet, VoteType
 from storage.schema.codec import encode

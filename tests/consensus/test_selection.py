@@ -1,8 +1,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from consensus.pbft.replica import select, selected_digest
 from consensus.pbft.state import Prepared, SignedChange
-from consensus.pbft.view_change import select, selected_digest
 from storage.schema.block import ZERO_DIGEST, VoteType, faults_tolerated, quorum
 from tests.consensus.replica_bench import Bench
 

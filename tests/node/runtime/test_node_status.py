@@ -118,7 +118,7 @@ async def test_a_node_that_is_alone_in_its_view_is_not_ready_until_the_others_jo
     async with running(*others), node_status_of_west(tmp_path / "west", genesis) as node_status:
         await until(lambda: node_status.status()["quorum"]["have"] == 4 and not node_status.why_not_ready())
         with monkeypatch.context() as patch:
-            patch.setattr("consensus.pbft.view_change.join_lone_member", lambda _: None)
+            patch.setattr("consensus.pbft.replica.join_lone_member", lambda _: None)
             # West refuses the next block, because by its clock the block is from the future.
             for node in others:
                 node.clock_ms = 60_000
