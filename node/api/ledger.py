@@ -29,7 +29,7 @@ from node.contracts.own_log import SEALS
 from node.contracts.protocol import version_at
 from node.custody.inspection import Findings
 from node.custody.vault import VaultFullError, VaultUnreachableError
-from node.execution.admission import Rejection
+from node.execution.includable import Rejection
 from node.own_log.line_store import LogError
 from node.own_log.lines import Seal, verify_seal
 from node.own_log.seals import LogReport

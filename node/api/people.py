@@ -34,7 +34,7 @@ from node.custody.key_boxes import KeptBoxes, KeyBoxError
 from node.custody.patient_search import OpenedLink
 from node.custody.staff import StaffError, StaffList, Text
 from node.custody.threads import in_thread
-from node.execution.admission import window_refusal
+from node.execution.includable import window_refusal
 from node.views.patients import list_recent, page_of_patients, show_named, show_represented
 from node.views.people import list_practitioners, show_moved, show_new_key, show_person
 from node.views.rendering import LIST_LENGTH_MAX, show_id, show_time_ms

@@ -15,9 +15,8 @@ from typing import NamedTuple, TypeVar
 import trio
 from msgspec.structs import replace as replace_fields
 
-from node.contracts.access import served_at_once
+from node.contracts.access import is_shut_by_holder, releasing_members, served_at_once, why_withheld
 from node.contracts.entries import ACCESSES, PEOPLE, RECORDS, AccessEntry, Patient, RecordEntry, acts_for, present_name
-from node.contracts.permits import is_shut_by_holder, releasing_members, why_withheld
 from node.contracts.protocol import version_in_force
 from node.contracts.record import RELEASES, clinician_of, must_give_back
 from node.contracts.record_state import load_holders, load_versions, serving_members
@@ -61,7 +60,7 @@ from node.custody.wire import (
     Withheld,
     WithheldRead,
 )
-from node.execution.admission import Submit
+from node.execution.includable import Submit
 from node.fhir.elements import FhirError
 from node.fhir.facts import title_of
 from node.fhir.file_formats import may_have_text, resource_in

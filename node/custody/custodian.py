@@ -13,7 +13,7 @@ from nacl.utils import random
 from node.contracts.entries import acts_for
 from node.contracts.signers import load_speaker
 from node.custody.threads import in_thread
-from node.execution.admission import Rejection, Submit
+from node.execution.includable import Rejection, Submit
 from node.keys.private_file import sync_folder, write_private
 from storage.ledger import Ledger
 from storage.schema.block import Outcome

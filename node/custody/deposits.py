@@ -29,7 +29,7 @@ from node.custody.labels import Labels
 from node.custody.sealing import POINTER_BYTES_MAX, Location, SealError, seal_pointer
 from node.custody.threads import in_thread
 from node.custody.vault import BlobWriter, DiskMissingError, Vault, VaultKeepsError, VaultUnreachableError
-from node.execution.admission import Submit
+from node.execution.includable import Submit
 from node.fhir.classification import in_order
 from node.fhir.facts import begin_digest
 from node.fhir.file_formats import as_utf8

@@ -35,7 +35,7 @@ from node.custody.held_records import find_kept_record
 from node.custody.sealing import SealError
 from node.custody.threads import in_thread
 from node.custody.vault import BlobNotFoundError, DiskMissingError, Mount, Vault, VaultUnreachableError
-from node.execution.admission import Submit
+from node.execution.includable import Submit
 from storage.ledger import Ledger
 from storage.schema.consent import Exclude, Revoke
 from storage.schema.erasure_certificate import Holder

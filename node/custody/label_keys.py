@@ -16,8 +16,8 @@ import trio
 from msgspec.structs import replace
 from nacl.utils import random
 
+from node.contracts.access import standing_consents
 from node.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS, Patient, acts_for
-from node.contracts.permits import standing_consents
 from node.contracts.policy import Request, difference
 from node.contracts.record_state import load_holders
 from node.contracts.signers import DELEGATES, acting_names, may_act

@@ -48,7 +48,7 @@ from node.custody.wire import (
     PeerUnreachableError,
     SearchRequest,
 )
-from node.execution.admission import Submit
+from node.execution.includable import Submit
 from node.fhir.elements import FhirError
 from node.fhir.file_formats import may_be_json, resource_in
 from node.fhir.r4_types import R4_TYPES

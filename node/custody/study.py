@@ -52,7 +52,7 @@ from node.custody.sealed_research import (
 )
 from node.custody.threads import in_thread
 from node.custody.wire import Peers, PeerUnreachableError
-from node.execution.admission import Submit
+from node.execution.includable import Submit
 from storage.ledger import Ledger
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode
 from storage.schema.declaring import StateReader

@@ -8,8 +8,8 @@ from typing import NamedTuple, TypeVar
 import trio
 
 from node.api.services import Services, mark_own
+from node.contracts.access import why_withheld
 from node.contracts.entries import ACCESSES, CONSENTS, RECORDS, AccessEntry, RecordEntry
-from node.contracts.permits import why_withheld
 from node.contracts.protocol import version_in_force
 from node.contracts.record_state import load_versions
 from node.custody.access import NOT_LOGGED, CustodianUnreachableError, WithheldError

@@ -25,7 +25,7 @@ from node.custody.sealing import SealError, open_at_rest, seal_at_rest
 from node.custody.staff import StaffError
 from node.custody.threads import in_thread
 from node.custody.vault import BlobNotFoundError, Folder, VaultError
-from node.execution.admission import Rejection
+from node.execution.includable import Rejection
 from node.keys.did import encode_did
 from node.keys.keyfile import public_key
 from node.keys.private_file import sync_folder

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 import trio
 from libp2p.peer.id import ID
 
-from node.network.muxer import Muxer, MuxerStream
 from node.network.peers import (
     NO_SUCH_SERVICE,
     Allowance,
@@ -26,6 +25,8 @@ from node.network.peers import (
 from node.network.transport import (
     STREAM_ENDS,
     ConnectError,
+    Muxer,
+    MuxerStream,
     ProtocolRefusedError,
     Transport,
     connect,

@@ -24,7 +24,7 @@ from node.contracts.protocol import version_in_force
 from node.custody.access import RepeatedRead
 from node.custody.custodian import CommitFeed, Custodian, why_refused
 from node.custody.threads import in_thread
-from node.execution.admission import Submit
+from node.execution.includable import Submit
 from node.keys.did import encode_did
 from node.own_log.line_store import LogError
 from node.own_log.lines import (

@@ -15,7 +15,7 @@ from node.contracts.entries import MEMBER_NAMES, MEMBERS, STUDIES, load_validato
 from node.contracts.members import EVIDENCE, HEIGHTS_BACK_MAX, has_offer
 from node.contracts.signers import load_officers
 from node.contracts.study import ENROLLING, PORTIONS_PER_BLOCK_MAX, Enrolment
-from node.execution.admission import Rejection, Submit
+from node.execution.includable import Rejection, Submit
 from node.replication.chain import Chain, NewBlock
 from storage.schema.block import EvidenceError, ValidatorSet, evidence_id, verify_evidence
 from storage.schema.codec import Value

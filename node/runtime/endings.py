@@ -1,17 +1,19 @@
 """Decides which errors end a node, and explains them to its operator."""
 
 import errno
+import fcntl
 import logging
+import os
 import sqlite3
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 
 import trio
 
 from node.api.server import ListenError as HttpListenError
-from node.config import ConfigError
+from node.config import ConfigError, Home
 from node.network.transport import ListenError as NetworkListenError
 from node.replication.chain import DivergedError, ProgramTooOldError
-from node.runtime.home_lock import HomeInUseError
 from node.trade.files import DAMAGED, FileDamagedError
 from storage.database import DatabaseError
 from storage.files import QuarantineFullError
@@ -20,6 +22,57 @@ from storage.schema import codec, signatures
 from storage.schema.epochs import EpochError
 from storage.schema.invite import InviteError
 from storage.vote_log import VoteLogError
+
+# --- JOIN home_lock ---------------------------------------------------------------------------------------------------
+# Lets only one node run in a home: the process holds an exclusive lock on the pid file until it ends.
+#
+# A command that starts a node in the background takes the lock, and passes it on as the node's standard input. So the
+# home is never free while the node is still loading.
+
+_STANDARD_INPUT = 0
+
+
+class HomeInUseError(Exception):
+    """Another process runs this home's node. Two nodes with the same key would sign contradicting votes."""
+
+    code = "home.in_use"
+
+
+@contextmanager
+def locked(home: Home) -> Iterator[None]:
+    """Hold the home's lock, and write this process's id to the file.
+
+    Raises:
+        HomeInUseError: another process holds it.
+    """
+    home.run_folder.mkdir(mode=0o700, exist_ok=True)
+    descriptor = os.open(home.pid_file, os.O_RDWR | os.O_CREAT, 0o600)
+    if _is_handed_over(descriptor):
+        os.close(descriptor)
+        descriptor = _STANDARD_INPUT
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise HomeInUseError(f"a node runs in {home.path} already") from None
+        # Overwrite the file without emptying it: the process that started this one wrote the same text, and may be
+        # reading it.
+        pid = f"{os.getpid()}\n".encode()
+        os.pwrite(descriptor, pid, 0)
+        os.ftruncate(descriptor, len(pid))
+        yield
+    finally:
+        os.close(descriptor)
+
+
+def _is_handed_over(pid_file: int) -> bool:
+    try:
+        return os.path.sameopenfile(pid_file, _STANDARD_INPUT)
+    except OSError:
+        return False  # There is no standard input.
+
+
+# --- JOIN endings -----------------------------------------------------------------------------------------------------
 
 TASK_AGAIN_S = 60.0
 

@@ -13,6 +13,7 @@ import trio
 
 from node.api.problems import ProblemError
 from node.api.server import ListenError, listen_tcp, serve
+from node.config import GatewaySettings, Home
 from node.custody.threads import share_interpreter
 from node.gateway.access import confirm_reads
 from node.gateway.app import create_gateway
@@ -20,9 +21,12 @@ from node.gateway.consent import Drafts
 from node.gateway.own_log import Spool, Syslog, tls_settings
 from node.gateway.requests import Asked
 from node.gateway.token_socket import TokenSocket
+from node.logins.tokens import ProviderError, discover, load_programs
 from node.runtime.endings import StartError
 from node.runtime.logs import set_up_logs
 from node.runtime.parts import wall_ms
+
+# --- JOIN gateway -----------------------------------------------------------------------------------------------------
 
 CONNECTIONS_MAX = 512
 
@@ -109,3 +113,27 @@ async def _handle_signals(stop: trio.Event) -> None:
 
 def _log_problem(problem: ProblemError) -> None:
     log.warning("the ledger was not told that a record has come: %s", problem)
+
+
+# --- JOIN logins ------------------------------------------------------------------------------------------------------
+# Checks whether people can log in at a hospital: reads the settings, and asks the OpenID provider.
+
+__all__ = ["ProviderError", "check_programs", "check_provider"]
+
+
+def check_programs(home: Home, settings: GatewaySettings) -> None:
+    """Read the keys of the hospital's programs.
+
+    Raises:
+        ConfigError: a key cannot be read, or a scope is not allowed for programs.
+    """
+    load_programs(home, settings.programs)
+
+
+def check_provider(home: Home, settings: GatewaySettings) -> None:
+    """Fetch the keys of the provider that the settings name.
+
+    Raises:
+        ProviderError: it does not answer, or breaks the OpenID Connect protocol.
+    """
+    discover(settings.issuer, home.resolve(settings.ca) if settings.ca else None)

@@ -10,8 +10,8 @@ import trio
 from msgspec.structs import replace
 from nacl.utils import random
 
+from node.contracts.access import standing_consents
 from node.contracts.entries import MEMBERS, acts_for
-from node.contracts.permits import standing_consents
 from node.contracts.policy import Request, decide
 from node.contracts.protocol import version_in_force
 from node.custody.custodian import CommitFeed

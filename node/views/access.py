@@ -3,7 +3,16 @@
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import NamedTuple
 
-from node.contracts.access import STUDY_PURPOSE
+from node.contracts.access import (
+    STUDY_PURPOSE,
+    decide_for_delegate,
+    decide_for_study,
+    read_request,
+    spend,
+    spent_consents,
+    standing_consents,
+    why_withheld,
+)
 from node.contracts.emergency import CASES, uncitable
 from node.contracts.entries import (
     ACCESSES,
@@ -17,15 +26,6 @@ from node.contracts.entries import (
     RecordEntry,
     StudyEntry,
     present_name,
-)
-from node.contracts.permits import (
-    decide_for_delegate,
-    decide_for_study,
-    read_request,
-    spend,
-    spent_consents,
-    standing_consents,
-    why_withheld,
 )
 from node.contracts.policy import (
     BECAUSE_OWN,

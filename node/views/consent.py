@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import cache, partial
 from typing import Protocol
 
+from node.contracts.access import read_request, spend, spent_consents, standing_consents
 from node.contracts.consent import CARE_TEAM_LISTS, CARE_TEAMS, REQUEST_COUNTS, REQUEST_PLACES, REQUESTS, RequestEntry
 from node.contracts.entries import (
     CONSENTS,
@@ -15,7 +16,6 @@ from node.contracts.entries import (
     asleep_until_ms,
     load_validators,
 )
-from node.contracts.permits import read_request, spend, spent_consents, standing_consents
 from node.contracts.policy import (
     Decision,
     Known,

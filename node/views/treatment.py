@@ -4,8 +4,8 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
+from node.contracts.access import about_record, request_by, standing_consents
 from node.contracts.entries import MEMBER_NAMES, PEOPLE, RECORDS, ConsentEntry, Patient, Practitioner, all_names
-from node.contracts.permits import about_record, request_by, standing_consents
 from node.contracts.policy import (
     Decision,
     Known,

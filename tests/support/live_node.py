@@ -34,7 +34,7 @@ from node.custody.study import Matching
 from node.custody.vault import Folder, Vault
 from node.custody.wire import PeerUnreachableError
 from node.epcis.capture import Capture
-from node.execution.admission import AdmissionError, admit, check_denials, check_payer
+from node.execution.includable import AdmissionError, admit, check_denials, check_payer
 from node.mail.mailer import Mailer, MailStore
 from node.mail.smtp import MailServer
 from node.metrics import Metrics

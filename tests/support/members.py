@@ -10,9 +10,8 @@ import trio
 from nacl.signing import SigningKey
 
 from node.network.host import Network
-from node.network.muxer import Muxer
 from node.network.peers import NetworkLimits, Peer, PeerStatus
-from node.network.transport import TcpStream, Transport, connect, look_up, peer_id_of, quiet_library_logs
+from node.network.transport import Muxer, TcpStream, Transport, connect, look_up, peer_id_of, quiet_library_logs
 from testnet.cluster import is_free
 from tests.support.ports import PORTS, own_ports
 

@@ -1,7 +1,7 @@
 import pytest
 
+from node.contracts.access import is_shut_by_holder
 from node.contracts.entries import ACCESSES, RECORDS, USES
-from node.contracts.permits import is_shut_by_holder
 from node.contracts.policy import Known
 from storage.schema.access import AccessDenied, AccessPermitted, AccessServed, RequestAccess, ServeAccess
 from storage.schema.block import Outcome

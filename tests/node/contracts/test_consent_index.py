@@ -1,5 +1,5 @@
+from node.contracts.access import standing_consents
 from node.contracts.entries import CONSENTS, FOR_EVERYONE, FOR_MEMBER, FOR_PRACTITIONER, PEOPLE, Patient, load_active
-from node.contracts.permits import standing_consents
 from node.contracts.policy import Request, days_of
 from storage.schema.consent import (
     PROVISIONS_MAX,

@@ -3,8 +3,8 @@
 import time
 from pathlib import Path
 
+from node.contracts.access import read_request, spent_consents, standing_consents
 from node.contracts.entries import PEOPLE, RECORDS, Practitioner
-from node.contracts.permits import read_request, spent_consents, standing_consents
 from node.contracts.policy import Known, decide
 from storage.schema.codes import CATEGORIES
 from storage.schema.consent import Grant, Period, Provision

@@ -4,9 +4,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.contracts.access import served_at_once
+from node.contracts.access import PROVISIONS_PER_MEMBER_MAX, served_at_once
 from node.contracts.entries import ACCESSES, USES
-from node.contracts.permits import PROVISIONS_PER_MEMBER_MAX
 from node.execution.includable import select
 from storage.schema.access import (
     READS_MAX,

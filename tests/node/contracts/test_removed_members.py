@@ -1,8 +1,7 @@
 import pytest
 
 from node.contracts.entries import MEMBER_KEYS, MEMBER_NAMES, MEMBERS
-from node.execution.admission import check_payer, payer_refusal
-from node.execution.includable import BlockInvalidError
+from node.execution.includable import BlockInvalidError, check_payer, payer_refusal
 from node.views.access import check_consent
 from node.views.members import show_member
 from node.views.people import show_person

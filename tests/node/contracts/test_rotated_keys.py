@@ -4,7 +4,7 @@ import pytest
 
 from node.contracts.entries import MEMBERS, PEOPLE
 from node.contracts.signers import load_signing_keys, load_speaker
-from node.execution.admission import payer_refusal
+from node.execution.includable import payer_refusal
 from node.views.trail import audit
 from storage.schema.block import Outcome
 from storage.schema.consent import ConsentGranted, Grant, Revoke

@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
+from node.contracts.access import is_shut_by_holder
 from node.contracts.entries import ACCESSES, RECORDS
-from node.contracts.permits import is_shut_by_holder
 from node.contracts.record_state import load_known
 from node.views.treatment import list_treatments
 from storage.schema.access import RequestAccess

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 import node.custody.access
 import node.custody.labels
+from node.contracts.access import read_request, standing_consents
 from node.contracts.entries import PEOPLE, RECORDS
-from node.contracts.permits import read_request, standing_consents
 from node.contracts.policy import EMERGENCY, decide_as_holder
 from node.custody import sealing
 from node.custody.access import WithheldError

@@ -7,7 +7,7 @@ from threading import Barrier
 import pytest
 import trio
 
-from node.contracts import permits
+from node.contracts import access as permits
 from node.contracts.entries import ACCESSES, RECORDS
 from node.custody.access import WithheldError
 from node.custody.deposits import About

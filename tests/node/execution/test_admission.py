@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from node.contracts.entries import MEMBERS
-from node.execution.admission import AdmissionError, admit, check_method, check_payer, payer_refusal
+from node.execution.includable import AdmissionError, admit, check_method, check_payer, payer_refusal
 from storage.schema.access import RequestAccess
 from storage.schema.codec import Value, encode
 from storage.schema.consent import LIST_LENGTH_MAX, Grant

@@ -2,7 +2,7 @@
 
 import pytest
 
-from node.contracts.permits import standing_provision_count
+from node.contracts.access import standing_provision_count
 from node.execution.includable import BlockInvalidError, passed_over, select
 from node.execution.quotas import PROVISIONS_PER_MEMBER_MAX
 from storage.schema.access import RequestAccess, ServeAccess

@@ -3,8 +3,14 @@ from collections.abc import Sequence
 
 import pytest
 
-from node.execution.admission import AdmissionError, check_denials, check_room_for_refusal
-from node.execution.includable import BlockInvalidError, passed_over, select
+from node.execution.includable import (
+    AdmissionError,
+    BlockInvalidError,
+    check_denials,
+    check_room_for_refusal,
+    passed_over,
+    select,
+)
 from node.views.trail import audit
 from storage.schema.access import AccessDenied, RequestAccess, RequestReads, ServeAccess
 from storage.schema.consent import Exclude

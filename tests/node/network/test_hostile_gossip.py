@@ -9,8 +9,8 @@ from libp2p.peer.id import ID
 from libp2p.pubsub.pb import rpc_pb2
 from libp2p.utils import encode_varint_prefixed
 
-from node.network.muxer import MuxerStream
 from node.network.peers import NetworkLimits
+from node.network.transport import MuxerStream
 from tests.support.members import TOPIC, Member, Node, Puppet, make_node, members, running, until
 
 pytestmark = pytest.mark.network

@@ -2,7 +2,7 @@ import pytest
 import trio
 from libp2p.peer.id import ID
 
-from node.network.gossip import Gossip
+from node.network.host import Gossip
 from node.network.peers import NetworkLimits, Peer, PeerFaultError
 from node.network.transport import peer_id_of
 from tests.support.members import TOPIC, Node, make_node, members, running, until

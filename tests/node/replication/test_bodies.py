@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from node.replication.in_flight import BodiesError
+from node.replication.driver import BodiesError
 from storage.schema.codec import encode
 from storage.schema.genesis import Genesis
 from storage.schema.transaction import Transaction, encode_envelope

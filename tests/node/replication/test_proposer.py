@@ -9,7 +9,7 @@ from consensus.engine import Draft
 from node.mempool import Mempool
 from node.metrics import Metrics
 from node.replication.chain import Chain
-from node.replication.in_flight import BUSY_MS, HOLD_MS, Proposer, decode_bodies
+from node.replication.driver import BUSY_MS, HOLD_MS, Proposer, decode_bodies
 from storage.schema.consent import Revoke
 from storage.schema.people import RegisterPatient
 from storage.schema.transaction import Transaction

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from node.replication import in_flight
+from node.replication import driver
 from storage.files import votes_file
 from storage.schema.block import VoteType, verify_certificate
 from storage.schema.genesis import Genesis, Parameters
@@ -93,7 +93,7 @@ async def test_block_time_goes_on_where_the_primary_is_gone_and_nobody_calls(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What ends by block time, such as a consent, would stand for as long as nobody handed anything in."""
-    monkeypatch.setattr(in_flight, "IDLE_PATIENCE_MS", 500)
+    monkeypatch.setattr(driver, "IDLE_PATIENCE_MS", 500)
     primary, *others = nodes = make_nodes(tmp_path, make_genesis(Parameters(idle_block_s=1)))
     async with killed_in_the_end(primary) as primary_scope, running(*others):
         await until(lambda: {node.engine.primary for node in nodes} == {primary.name})

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from node.custody import custodian
-from node.execution.admission import Rejection
+from node.execution.includable import Rejection
 from node.trade.stock import TradeError
 from storage.schema.product import lot_id
 from storage.schema.product_state import LOTS

@@ -4,7 +4,7 @@ from collections.abc import Sequence
 
 import trio
 
-from node.execution.admission import Rejection
+from node.execution.includable import Rejection
 from node.runtime.replica import Replica
 from storage.schema.transaction import Transaction
 from tests.simulation.whole.chain_checks import Checks
