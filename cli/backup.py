@@ -20,12 +20,11 @@ from cli.session import home_of
 from cli.times import SINCE
 from cli.wallet import Passphrases
 from node.backup.archive import create_key, load_key, parse_recipient
-from node.backup.creation import CreatedBackup, open_records
-from node.backup.creation import create as create_set
-from node.backup.creation import verify as verify_sets
-from node.backup.restoration import Restored
-from node.backup.restoration import adopt as adopt_set
-from node.backup.restoration import restore as restore_set
+from node.backup.backups import CreatedBackup, Restored, open_records
+from node.backup.backups import adopt as adopt_set
+from node.backup.backups import create as create_set
+from node.backup.backups import restore as restore_set
+from node.backup.backups import verify as verify_sets
 from node.backup.sets import BackupError, Backups, restored_file, write_note
 from node.config import Config, Home, load_config
 from node.custody.vault import Folder, Vault, mounts_of

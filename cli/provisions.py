@@ -342,19 +342,19 @@ def _ask_keeper(
     session: Session, patient: str, draft: Provision, signer: Callable[[], Key], *, is_exclusion: bool
 ) -> tuple[Provision, tuple[str, ...]]:
     # Imported late: it loads `cryptography`, which only sealing needs.
-    from node.custody import sealing
+    from node.custody import encryption
 
     keeper, chain_id = session.node.get(_PATH, _Keeper, patient=patient), session.genesis.chain_id
-    question = sealing.RuleQuestion(parse_did(patient), draft, is_exclusion, token_bytes(32))
+    question = encryption.RuleQuestion(parse_did(patient), draft, is_exclusion, token_bytes(32))
     if keeper.member != session.status.member:
         key = signer()
         signature = sign(session.open(key)["signing"], question.preimage(chain_id))
         question = replace(question, signed=(key.signing_key, signature))
     try:
-        sealed = sealing.seal_question(bytes.fromhex(keeper.encryption_key), question, chain_id)
+        sealed = encryption.seal_question(bytes.fromhex(keeper.encryption_key), question, chain_id)
         said = session.node.post_msgpack(_PATH, sealed, _Sealed, patient=patient)
-        answer = sealing.open_answer(question, bytes.fromhex(said.answer))
-    except sealing.SealError:
+        answer = encryption.open_answer(question, bytes.fromhex(said.answer))
+    except encryption.SealError:
         detail = f"the node's answer about the labels is not from {keeper.member}; nothing was signed"
         hint = f"use the node of {keeper.member}"
         raise CliError("node.bad_answer", detail, exit_code=Exit.UNVERIFIED, hint=hint) from None

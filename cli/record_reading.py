@@ -198,7 +198,7 @@ def open_key(
         CliError: it was sealed to another key, or for another permit.
     """
     # Imported late: it loads `cryptography`, which only reading needs.
-    from node.custody.sealing import RECORD_VERSION, Release, SealError, open_data_key
+    from node.custody.encryption import RECORD_VERSION, Release, SealError, open_data_key
 
     release = Release(
         chain_id=session.genesis.chain_id,

@@ -97,7 +97,7 @@ def is_sealing(session: Session) -> bool:
 @contextmanager
 def opening() -> Iterator[None]:
     """Turn a seal that does not open, or malformed content, into the error of a command."""
-    from node.custody.sealing import SealError
+    from node.custody.encryption import SealError
 
     try:
         yield

@@ -3,7 +3,7 @@
     python scripts/make_fhir_elements.py FOLDER
 
 FOLDER holds ``profiles-types.json``, ``profiles-resources.json`` and ``valuesets.json`` of FHIR 4.0.1, as the one of
-``make_fhir_types.py`` does. ``node/fhir/validation.py`` reads what this writes.
+``make_fhir_types.py`` does. ``node/fhir/elements.py`` reads what this writes.
 """
 
 import json

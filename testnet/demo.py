@@ -19,7 +19,7 @@ from cli.command import Verb
 from cli.errors import CliError, Exit
 from cli.output import Answer
 from cli.record_import import BundleError, PatientBundle, Resource, read_folder
-from node.fhir.references import with_records
+from node.fhir.facts import with_records
 from node.keys.keyfile import load_key_file
 from storage.schema.codes import SENSITIVITIES
 from storage.schema.consent import Grant, Period, Provision

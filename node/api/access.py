@@ -31,7 +31,7 @@ from node.api.trail import After, AskedPeriod, named, take_turns
 from node.api.viewers import viewer_of
 from node.contracts.entries import CUSTODIANS, RECORDS, present_name
 from node.custody.access import CustodianUnreachableError, WithheldError
-from node.custody.wire import Chunk, OpenedRead, ReleasedKeys
+from node.custody.custodian import Chunk, OpenedRead, ReleasedKeys
 from node.views.access import SAME, show_access
 from node.views.access import Accesses as Lines
 from node.views.rendering import Shown, show_id, show_time_ms

@@ -31,13 +31,12 @@ from node.contracts.policy import UNDATED, show_day
 from node.contracts.record_state import load_versions
 from node.custody.classification import Reviewed
 from node.custody.deposits import About, DepositError
-from node.custody.encryption import BlobError
+from node.custody.encryption import BlobError, SealError
 from node.custody.filing import Entry, Filed, Filing, Wishes, note_loosening
 from node.custody.filing_plan import Delivery, DeliveryError, FilingError, Obstacle, pair_file
 from node.custody.labels import LabelError, LabelKeyError
 from node.custody.mixups import Mixup, MixupReview
 from node.custody.record_identity import How
-from node.custody.sealing import SealError
 from node.custody.threads import in_thread
 from node.custody.vault import VaultError, VaultUnreachableError
 from node.fhir.elements import FhirError

@@ -27,7 +27,7 @@ from node.api.services import Services
 from node.api.viewers import has_transaction, may_resolve, viewer_of
 from node.contracts.own_log import SEALS
 from node.contracts.protocol import version_at
-from node.custody.inspection import Findings
+from node.custody.held_records import Findings
 from node.custody.vault import VaultFullError, VaultUnreachableError
 from node.execution.includable import Rejection
 from node.own_log.line_store import LogError

@@ -21,11 +21,19 @@ from node.api.services import Services
 from node.api.trail import named
 from node.contracts.emergency import why_unfit
 from node.contracts.entries import PEOPLE, RECORDS, Patient, Practitioner
-from node.custody import patient_search
+from node.custody import patient_names
 from node.custody.filing import require_same_person
 from node.custody.mixups import MoveWish, NumberMover
-from node.custody.patient_names import Cause, NamedPatient
-from node.custody.patient_search import PATIENTS_MAX, Match, SearchError, SearchNote, Text, is_clinician
+from node.custody.patient_names import (
+    PATIENTS_MAX,
+    Cause,
+    Match,
+    NamedPatient,
+    SearchError,
+    SearchNote,
+    Text,
+    is_clinician,
+)
 from node.custody.threads import in_thread
 from node.fhir.people import Demographics, birth_dates, demographics_of, one_line, traits_of
 from node.keys.did import encode_did
@@ -330,7 +338,7 @@ class PatientNameRoutes:
             if code := why_unfit(asked.caller.person, now_s, state) if asked else "identity.not_practitioner":
                 detail = "only somebody who may open an emergency can ask other hospitals"
                 raise ProblemError(403, code, detail, field="everywhere", hint=hint_of(code))
-        query = patient_search.Query(*map(one_line, (search.number, search.name, search.birth_date)))
+        query = patient_names.Query(*map(one_line, (search.number, search.name, search.birth_date)))
         try:
             found, silent = await self._search.find(query, who, everywhere=search.everywhere)
         except SearchError as error:

@@ -29,9 +29,9 @@ from node.api.services import Services
 from node.api.viewers import viewer_of
 from node.contracts.entries import MEMBERS, PEOPLE, Person, Practitioner, acts_for
 from node.contracts.signers import load_speaker
-from node.custody import patient_search
+from node.custody import patient_names
 from node.custody.key_boxes import KeptBoxes, KeyBoxError
-from node.custody.patient_search import OpenedLink
+from node.custody.patient_names import OpenedLink
 from node.custody.staff import StaffError, StaffList, Text
 from node.custody.threads import in_thread
 from node.execution.includable import window_refusal
@@ -175,7 +175,7 @@ class People:
 
 def links_of(services: Services, patient: bytes) -> Iterator[OpenedLink]:
     """Yield a patient's links, with the data that this member may know."""
-    return patient_search.links_of(services.custodian, services.ledger.state, patient)
+    return patient_names.links_of(services.custodian, services.ledger.state, patient)
 
 
 # --- Guardians --------------------------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
 from node.custody.vault import VaultError, VaultFullError, VaultUnreachableError
-from node.fhir.validation import operation_outcome
+from node.fhir.elements import operation_outcome
 from storage.database import DatabaseCorruptError, DatabaseError, HistoryError
 from storage.schema.refusals import REFUSALS
 

@@ -36,9 +36,9 @@ from node.contracts.entries import MEMBERS, PEOPLE, RECORDS, Patient, present_na
 from node.contracts.people import LINKS_MAX
 from node.custody.access import ReleaseError
 from node.custody.copies import CopyError
-from node.custody.sealing import Words, find_words
+from node.custody.custodian import FOUND_MAX, SearchRequest
+from node.custody.encryption import Words, find_words
 from node.custody.threads import in_thread
-from node.custody.wire import FOUND_MAX, SearchRequest
 from node.fhir.search import FILED_BY
 from node.keys.did import parse_did
 from node.views.record import list_corrections, list_erasures, show_correction, show_erasure, show_record

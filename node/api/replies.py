@@ -12,7 +12,7 @@ from starlette.types import Receive, Scope, Send
 
 from node.api.problems import ProblemError, not_found
 from node.api.services import Services
-from node.custody.sealing import Words, find_words
+from node.custody.encryption import Words, find_words
 from node.keys.did import DidError, parse_did
 from node.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
 from storage.schema.codec import DecodeError

@@ -20,24 +20,7 @@ from node.contracts.entries import ACCESSES, PEOPLE, RECORDS, AccessEntry, Patie
 from node.contracts.protocol import version_in_force
 from node.contracts.record import RELEASES, clinician_of, must_give_back
 from node.contracts.record_state import load_holders, load_versions, serving_members
-from node.custody.custodian import CommitFeed, Custodian, outcome_of, why_refused
-from node.custody.data_keys import DataKey, DataKeys
-from node.custody.encryption import BlobError, BlobOpener, decrypt_stream, sealed_size_bytes
-from node.custody.held_records import KeptRecord, find_kept_record, find_label_key
-from node.custody.label_keys import has_hidden_labels, read_labels
-from node.custody.sealing import (
-    RECORD_VERSION,
-    TITLE_CHARACTERS_MAX,
-    Description,
-    Location,
-    Release,
-    SealError,
-    seal_data_key,
-    seal_descriptions,
-)
-from node.custody.threads import in_thread
-from node.custody.vault import BlobDamagedError, Vault, VaultError, VaultUnreachableError
-from node.custody.wire import (
+from node.custody.custodian import (
     CONTENT_ANSWER,
     CONTENT_REQUEST,
     CONTENT_SERVICE,
@@ -49,7 +32,9 @@ from node.custody.wire import (
     KEYS_REQUEST,
     KEYS_SERVICE,
     Chunk,
+    CommitFeed,
     ContentRequest,
+    Custodian,
     KeyRequest,
     KeysRequest,
     OpenedRead,
@@ -59,7 +44,27 @@ from node.custody.wire import (
     ReleasedKeys,
     Withheld,
     WithheldRead,
+    outcome_of,
+    why_refused,
 )
+from node.custody.encryption import (
+    RECORD_VERSION,
+    TITLE_CHARACTERS_MAX,
+    BlobError,
+    BlobOpener,
+    Description,
+    Location,
+    Release,
+    SealError,
+    decrypt_stream,
+    seal_data_key,
+    seal_descriptions,
+    sealed_size_bytes,
+)
+from node.custody.held_records import KeptRecord, find_kept_record, find_label_key
+from node.custody.label_keys import has_hidden_labels, read_labels
+from node.custody.threads import in_thread
+from node.custody.vault import BlobDamagedError, DataKey, DataKeys, Vault, VaultError, VaultUnreachableError
 from node.execution.includable import Submit
 from node.fhir.elements import FhirError
 from node.fhir.facts import title_of

@@ -15,15 +15,7 @@ from node.contracts.policy import Known
 from node.contracts.record import may_have_copy, must_give_back
 from node.contracts.record_state import keeping_members, load_holders, serving_members
 from node.custody.access import DETAIL_CHARACTERS_MAX, Gatekeeper, WithheldError
-from node.custody.custodian import Custodian
-from node.custody.data_keys import DataKey, DataKeys
-from node.custody.encryption import BlobChangedError, BlobError, BlobOpener, sealed_size_bytes
-from node.custody.erasure import destroy
-from node.custody.held_records import Wholes
-from node.custody.sealing import CopyFor, Location, SealError, open_copied_key, seal_copied_key
-from node.custody.threads import in_thread
-from node.custody.vault import BlobNotFoundError, Vault, VaultError
-from node.custody.wire import (
+from node.custody.custodian import (
     COPY_ANSWER,
     COPY_REQUEST,
     COPY_SERVICE,
@@ -33,10 +25,26 @@ from node.custody.wire import (
     Chunk,
     CopiedKey,
     CopyRequest,
+    Custodian,
     Peers,
     PeerUnreachableError,
     Withheld,
 )
+from node.custody.encryption import (
+    BlobChangedError,
+    BlobError,
+    BlobOpener,
+    CopyFor,
+    Location,
+    SealError,
+    open_copied_key,
+    seal_copied_key,
+    sealed_size_bytes,
+)
+from node.custody.erasure import destroy
+from node.custody.held_records import Wholes
+from node.custody.threads import in_thread
+from node.custody.vault import BlobNotFoundError, DataKey, DataKeys, Vault, VaultError
 from storage.ledger import Ledger
 from storage.schema.codec import DecodeError, encode
 

@@ -21,14 +21,20 @@ from node.contracts.protocol import version_in_force
 from node.contracts.record import records_at_once
 from node.contracts.record_state import days_within, load_kinds
 from node.custody.custodian import Custodian
-from node.custody.data_keys import DataKey, DataKeys
-from node.custody.encryption import BlobSealer, new_data_key
+from node.custody.encryption import POINTER_BYTES_MAX, BlobSealer, Location, SealError, new_data_key, seal_pointer
 from node.custody.held_records import Details, find_label_key, pack_details, read_details, show_date
 from node.custody.label_keys import group_tags, without_labels
 from node.custody.labels import Labels
-from node.custody.sealing import POINTER_BYTES_MAX, Location, SealError, seal_pointer
 from node.custody.threads import in_thread
-from node.custody.vault import BlobWriter, DiskMissingError, Vault, VaultKeepsError, VaultUnreachableError
+from node.custody.vault import (
+    BlobWriter,
+    DataKey,
+    DataKeys,
+    DiskMissingError,
+    Vault,
+    VaultKeepsError,
+    VaultUnreachableError,
+)
 from node.execution.includable import Submit
 from node.fhir.classification import in_order
 from node.fhir.facts import begin_digest

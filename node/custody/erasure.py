@@ -30,11 +30,18 @@ from node.contracts.record_state import (
     own_holders,
 )
 from node.custody.custodian import Custodian
-from node.custody.data_keys import DataKeyDamagedError, DataKeys
+from node.custody.encryption import SealError
 from node.custody.held_records import find_kept_record
-from node.custody.sealing import SealError
 from node.custody.threads import in_thread
-from node.custody.vault import BlobNotFoundError, DiskMissingError, Mount, Vault, VaultUnreachableError
+from node.custody.vault import (
+    BlobNotFoundError,
+    DataKeyDamagedError,
+    DataKeys,
+    DiskMissingError,
+    Mount,
+    Vault,
+    VaultUnreachableError,
+)
 from node.execution.includable import Submit
 from storage.ledger import Ledger
 from storage.schema.consent import Exclude, Revoke

@@ -23,10 +23,14 @@ from node.custody.deposits import About, Deposited, Deposits, withdrawal_of
 from node.custody.filing_plan import (
     ADDING,
     CORRECTING,
+    PLANNED,
     REPEATING,
     Delivery,
     FilingError,
+    Known,
+    KnownRecords,
     Obstacle,
+    PatientFile,
     Plan,
     Planner,
     Step,
@@ -36,14 +40,12 @@ from node.custody.filing_plan import (
     with_topics,
 )
 from node.custody.held_records import HeldRecords, Wholes
-from node.custody.known_records import PLANNED, Known, KnownRecords, PatientFile
 from node.custody.patient_names import PatientNumbers
 from node.custody.record_identity import SEVERAL, How
 from node.custody.threads import in_thread
-from node.fhir.facts import NO_FACTS, Address, Facts, facts_in, facts_of, keyed
+from node.fhir.facts import NO_FACTS, Address, Facts, facts_in, facts_of, keyed, with_records
 from node.fhir.file_formats import RESOURCE_BYTES_MAX, Outline, can_be_read, may_be_json, resource_in
 from node.fhir.people import Traits, numbers_named, numbers_of, patients_in, traits_of
-from node.fhir.references import with_records
 from storage.ledger import Ledger
 from storage.schema.declaring import DECLARED
 from storage.schema.record import TAGS_MAX, RegisterRecords

@@ -22,11 +22,10 @@ import trio
 from node.config import is_loopback
 from node.contracts.entries import MEMBER_NAMES, PEOPLE, Patient, former_hospitals, present_name
 from node.contracts.signers import acting_names, load_signing_keys
-from node.custody.custodian import Custodian
+from node.custody.custodian import Custodian, Peers, PeerUnreachableError
 from node.custody.labels import LabelKeyError, Labels
 from node.custody.threads import in_thread
 from node.custody.vault import VaultError, transaction
-from node.custody.wire import Peers, PeerUnreachableError
 from storage.ledger import Ledger
 from storage.schema.block import OUTCOME
 from storage.schema.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode

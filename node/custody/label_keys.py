@@ -21,9 +21,9 @@ from node.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS, Patien
 from node.contracts.policy import Request, difference
 from node.contracts.record_state import load_holders
 from node.contracts.signers import DELEGATES, acting_names, may_act
-from node.custody.data_keys import DataKeyDamagedError, DataKeys
 from node.custody.threads import in_thread
-from node.fhir.references import NOT_STRICT
+from node.custody.vault import DataKeyDamagedError, DataKeys
+from node.fhir.facts import NOT_STRICT
 from node.views.rendering import chain
 from storage.ledger import Ledger
 from storage.schema.codes import (

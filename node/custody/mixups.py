@@ -17,20 +17,17 @@ from node.contracts.entries import PEOPLE, RECORDS, Patient
 from node.contracts.record_state import load_versions
 from node.custody.classification import Topics, spread
 from node.custody.deposits import About
-from node.custody.encryption import BlobError
+from node.custody.encryption import BlobError, SealError
 from node.custody.filing import Filing, FilingParts, Storing, facts_with_names, show_person
-from node.custody.filing_plan import FilingError, Obstacle, Plan, plan_links, with_topics
-from node.custody.known_records import PatientFile
+from node.custody.filing_plan import FilingError, Obstacle, PatientFile, Plan, plan_links, with_topics
 from node.custody.patient_names import Cause, RecordMove
 from node.custody.record_identity import Decision, Document, How, decide, paired
-from node.custody.sealing import SealError
 from node.custody.threads import in_thread
 from node.custody.vault import BlobDamagedError, BlobNotFoundError
 from node.fhir.elements import FhirError
-from node.fhir.facts import Facts
+from node.fhir.facts import RECORD_URN, Facts
 from node.fhir.file_formats import RESOURCE_BYTES_MAX, may_be_json, resource_in
 from node.fhir.people import numbers_named
-from node.fhir.references import RECORD_URN
 from node.fhir.topics import GENETICS
 from node.keys.did import encode_did
 from node.views.rendering import chain

@@ -33,21 +33,20 @@ from node.contracts.policy import Known
 from node.contracts.protocol import version_in_force
 from node.contracts.record_state import days_within, load_holders, load_kinds, load_versions, serving_members
 from node.contracts.signers import validity
-from node.custody.custodian import Custodian
-from node.custody.encryption import BlobError
-from node.custody.held_records import HeldRecords, read_details
-from node.custody.sealing import SealError, open_pointer
-from node.custody.threads import in_thread
-from node.custody.vault import VaultError, VaultUnreachableError
-from node.custody.wire import (
+from node.custody.custodian import (
     SEARCH_ANSWER,
     SEARCH_REQUEST,
     SEARCH_SERVICE,
+    Custodian,
     Found,
     Peers,
     PeerUnreachableError,
     SearchRequest,
 )
+from node.custody.encryption import BlobError, SealError, open_pointer
+from node.custody.held_records import HeldRecords, read_details
+from node.custody.threads import in_thread
+from node.custody.vault import VaultError, VaultUnreachableError
 from node.execution.includable import Submit
 from node.fhir.elements import FhirError
 from node.fhir.file_formats import may_be_json, resource_in

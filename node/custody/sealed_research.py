@@ -15,7 +15,7 @@ from nacl.exceptions import CryptoError
 from nacl.secret import Aead
 from nacl.utils import random
 
-from node.custody.sealing import SealError, open_research, seal_research
+from node.custody.encryption import SealError, open_research, seal_research
 from node.keys.did import encode_did
 from storage.schema.codec import Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
 from storage.schema.study import (

@@ -14,10 +14,9 @@ import msgspec
 import trio
 
 from node.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, STUDIES, Practitioner, acts_for, present_name
-from node.custody.custodian import Custodian
+from node.custody.custodian import Custodian, Peers, PeerUnreachableError
 from node.custody.threads import in_thread
 from node.custody.vault import Folder, VaultError
-from node.custody.wire import Peers, PeerUnreachableError
 from storage.ledger import Ledger
 from storage.schema.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode
 from storage.schema.signatures import SignatureError, sign, verify_signature

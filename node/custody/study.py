@@ -36,7 +36,7 @@ from node.contracts.study import (
     sealed_rules_by_member,
     withdrawn_ms,
 )
-from node.custody.custodian import COMMIT_TIMEOUT_S, CommitFeed, Custodian, why_refused
+from node.custody.custodian import COMMIT_TIMEOUT_S, CommitFeed, Custodian, Peers, PeerUnreachableError, why_refused
 from node.custody.sealed_research import (
     LIST_PATIENTS_MAX,
     LISTED_BYTES,
@@ -51,7 +51,6 @@ from node.custody.sealed_research import (
     seal_ticket,
 )
 from node.custody.threads import in_thread
-from node.custody.wire import Peers, PeerUnreachableError
 from node.execution.includable import Submit
 from storage.ledger import Ledger
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode

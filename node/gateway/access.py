@@ -17,9 +17,8 @@ from node.api.problems import FHIR_MEDIA_TYPE, ProblemError
 from node.custody.encryption import BlobError, decrypt_stream
 from node.fhir.classification import is_withdrawn
 from node.fhir.clinical_dates import values_at
-from node.fhir.elements import FhirError
+from node.fhir.elements import FhirError, operation_outcome
 from node.fhir.search import ADDED, DATES, DOCUMENT, TOKENS, Timing, dates_of
-from node.fhir.validation import operation_outcome
 from node.gateway.people import Patient, patient_of, searched_patient
 from node.gateway.requests import Asked, Json, Search, all_of, searchset, subsetted, token_filter
 from node.gateway.resources import (

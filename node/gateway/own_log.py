@@ -17,8 +17,8 @@ import trio
 from starlette.responses import Response
 
 from node.api.problems import ProblemError, words_of
+from node.fhir.elements import operation_outcome
 from node.fhir.file_formats import as_utf8
-from node.fhir.validation import operation_outcome
 from node.gateway.requests import Asked, Json, information
 from node.gateway.resources import reply
 from node.gateway.token_socket import TokenSocket, decoded, refusal

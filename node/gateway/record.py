@@ -20,8 +20,8 @@ from node.api.replies import MSGPACK, OCTETS
 from node.api.stated_records import BODY_BYTES_MAX, StatedRecord
 from node.fhir.classification import PEOPLE_AND_PLACES, Classification, classify
 from node.fhir.elements import URI_SYSTEM, FhirError
+from node.fhir.facts import RECORD_URN, file_parts
 from node.fhir.people import PatientNames
-from node.fhir.references import RECORD_URN, file_parts
 from node.fhir.search import DOCUMENT
 from node.gateway.people import Patient, patient_of, patients_of_entries
 from node.gateway.requests import COMMA, Asked, Json, created, information, unescaped

@@ -15,11 +15,10 @@ from starlette.responses import Response
 
 from node.api.problems import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, words_of
 from node.fhir.classification import is_withdrawn
-from node.fhir.elements import URI_SYSTEM, FhirError, once_each
+from node.fhir.elements import FAULTS_MAX, URI_SYSTEM, FhirError, faults_in, once_each, operation_outcome, without_empty
+from node.fhir.facts import RECORD_URN, without_version
 from node.fhir.file_formats import as_utf8
 from node.fhir.r4_types import R4_TYPES
-from node.fhir.references import RECORD_URN, without_version
-from node.fhir.validation import FAULTS_MAX, faults_in, operation_outcome, without_empty
 from node.keys.did import is_did
 from storage.schema.things import DIGIT, Thing
 

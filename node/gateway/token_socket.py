@@ -15,7 +15,7 @@ import msgspec
 import trio
 
 from node.api.problems import RETRY_AFTER_S, ProblemError
-from node.fhir.validation import FIELD
+from node.fhir.elements import FIELD
 from storage.schema.access import READS_MAX
 from storage.schema.protocol import OWN_VERSION, PROTOCOL_HEADER
 

@@ -13,9 +13,9 @@ from node.contracts.entries import ACCESSES, CONSENTS, RECORDS, AccessEntry, Rec
 from node.contracts.protocol import version_in_force
 from node.contracts.record_state import load_versions
 from node.custody.access import NOT_LOGGED, CustodianUnreachableError, WithheldError
-from node.custody.sealing import RECORD_VERSION, Release, SealError, open_data_key
+from node.custody.custodian import Found, OpenedRead, SearchRequest
+from node.custody.encryption import RECORD_VERSION, Release, SealError, open_data_key
 from node.custody.threads import in_thread
-from node.custody.wire import Found, OpenedRead, SearchRequest
 from node.execution.quotas import Asker, room_for_refusals
 from node.fhir.elements import FhirError
 from node.fhir.search import DATES, DOCUMENT

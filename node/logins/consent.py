@@ -2,7 +2,7 @@
 
 from node.api.services import Services
 from node.contracts.entries import MEMBERS, PEOPLE, Patient, present_name
-from node.custody.sealing import SealError, Words, seal_words
+from node.custody.encryption import SealError, Words, seal_words
 from node.custody.threads import in_thread
 from node.logins.messages import ConsentRequest, Failure, LoginError, Requested, person
 from node.logins.people import Acting, Calls, LoginJournal, require_ok

@@ -21,7 +21,7 @@ from node.contracts.entries import PEOPLE, Practitioner
 from node.contracts.protocol import version_in_force
 from node.contracts.signers import validity
 from node.custody.custodian import NONCE_BYTES, OwedCalls, outcome_of, payer_for
-from node.custody.sealing import SealError, open_at_rest, seal_at_rest
+from node.custody.encryption import SealError, open_at_rest, seal_at_rest
 from node.custody.staff import StaffError
 from node.custody.threads import in_thread
 from node.custody.vault import BlobNotFoundError, Folder, VaultError

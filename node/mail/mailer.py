@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from node.contracts.entries import ACCESSES, PEOPLE, Practitioner, acts_for
 from node.contracts.signers import DELEGATES, may_act
 from node.custody.custodian import CommitFeed, Custodian
-from node.custody.sealing import SealError, open_at_rest, seal_at_rest
+from node.custody.encryption import SealError, open_at_rest, seal_at_rest
 from node.custody.staff import Staff
 from node.custody.threads import in_thread
 from node.custody.vault import VaultError, transaction

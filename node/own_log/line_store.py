@@ -19,7 +19,7 @@ from nacl.secret import Aead
 from nacl.utils import random
 
 from node.custody.custodian import Custodian
-from node.custody.sealing import SealError, open_at_rest, seal_at_rest
+from node.custody.encryption import SealError, open_at_rest, seal_at_rest
 from node.custody.threads import in_thread
 from node.custody.vault import VaultError
 from node.own_log.files import LogFiles, month_of

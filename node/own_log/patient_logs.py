@@ -12,11 +12,10 @@ import msgspec
 
 from node.contracts.entries import PEOPLE
 from node.contracts.signers import reads_as_patient
-from node.custody.custodian import Custodian
+from node.custody.custodian import Custodian, Peers, PeerUnreachableError
 from node.custody.patient_names import PatientNumbers
 from node.custody.threads import in_thread
 from node.custody.vault import VaultError
-from node.custody.wire import Peers, PeerUnreachableError
 from node.keys.did import DidError, encode_did, is_did, parse_did
 from node.own_log.line_store import END_MS, StoredLine
 from node.own_log.lines import PROGRAM, Line, LogPage, Mask, pass_message

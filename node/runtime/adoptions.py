@@ -23,14 +23,13 @@ from node.contracts.own_log import SEALS
 from node.contracts.record_state import load_holders, load_versions, own_holders
 from node.custody.access import adopt_release
 from node.custody.classification import DeniedTopics
-from node.custody.data_keys import DataKeyDamagedError, DataKeys
 from node.custody.deposits import adopt_withdrawal
 from node.custody.held_records import load_links, subjects_after
 from node.custody.key_boxes import KeyBoxStore
 from node.custody.patient_names import PatientNames, PatientNumbers
 from node.custody.staff import StaffError
 from node.custody.threads import in_thread
-from node.custody.vault import BlobNotFoundError, Folder, VaultError, move_restored_files
+from node.custody.vault import BlobNotFoundError, DataKeyDamagedError, DataKeys, Folder, VaultError, move_restored_files
 from node.keys.did import is_did
 from node.keys.keyfile import public_key
 from node.mail.mailer import MailStore

@@ -15,7 +15,7 @@ from node.contracts.entries import MEMBER_NAMES, acts_for, present_name
 from node.contracts.product import known_series, unusable_lots
 from node.contracts.protocol import version_in_force
 from node.contracts.rule import ContractError
-from node.custody.wire import Peers, PeerUnreachableError
+from node.custody.custodian import Peers, PeerUnreachableError
 from node.trade.book import DELIVERY_BYTES_MAX, LINEAGE_MAX, Book, Delivery, Earlier, Price, new_terms
 from node.trade.deliveries import DELIVERY_SERVICE, KEY_SERVICE
 from node.trade.sending import Done, Sending, Settlement

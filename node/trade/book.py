@@ -9,7 +9,7 @@ import msgspec
 from nacl.utils import random
 
 from node.custody.custodian import Custodian
-from node.custody.sealing import open_at_rest, seal_at_rest
+from node.custody.encryption import open_at_rest, seal_at_rest
 from node.trade.files import attached, open_file
 from node.trade.serials import Unit
 from storage.schema.codec import Bytes16, Bytes32, Form, MemberName, Uint, Value, encode, tagged_digest

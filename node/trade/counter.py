@@ -14,9 +14,8 @@ from node.contracts.access import standing_consents
 from node.contracts.entries import MEMBERS, acts_for
 from node.contracts.policy import Request, decide
 from node.contracts.protocol import version_in_force
-from node.custody.custodian import CommitFeed
+from node.custody.custodian import CommitFeed, Peers, PeerUnreachableError
 from node.custody.record_search import Listings, wait_until_noted
-from node.custody.wire import Peers, PeerUnreachableError
 from node.keys.did import encode_did
 from node.trade.acts import Mistakes
 from node.trade.book import SALT_BYTES, Book, Given, Handover

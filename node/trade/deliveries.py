@@ -12,8 +12,7 @@ import msgspec
 import trio
 
 from node.contracts.entries import acts_for, present_name
-from node.custody.custodian import CommitFeed
-from node.custody.wire import Peers, PeerUnreachableError
+from node.custody.custodian import CommitFeed, Peers, PeerUnreachableError
 from node.trade.book import DELIVERY, Book, Delivery, Earlier, Outgoing
 from node.trade.stock import Stock, runs_of
 from storage.ledger import Ledger

@@ -14,8 +14,15 @@ import msgspec
 from nacl.utils import random
 
 from node.contracts.entries import MEMBER_NAMES, MEMBERS
-from node.custody.custodian import NONCE_BYTES, CommitFeed, Custodian, OwedCalls, why_refused
-from node.custody.wire import Peers, PeerUnreachableError
+from node.custody.custodian import (
+    NONCE_BYTES,
+    CommitFeed,
+    Custodian,
+    OwedCalls,
+    Peers,
+    PeerUnreachableError,
+    why_refused,
+)
 from node.execution.includable import Submit
 from node.trade.book import Book
 from node.trade.stock import TradeError

@@ -15,8 +15,7 @@ import trio
 from msgspec import json
 
 from node.contracts.entries import MEMBER_NAMES, present_name
-from node.custody.custodian import Custodian
-from node.custody.wire import Peers, PeerUnreachableError
+from node.custody.custodian import Custodian, Peers, PeerUnreachableError
 from node.execution.includable import Submit
 from node.trade.files import open_file
 from storage.database import HistoryError

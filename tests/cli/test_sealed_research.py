@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from node.contracts.entries import MEMBERS
 from node.contracts.study import CHOICES, OPEN_STUDIES
+from node.custody.custodian import PeerUnreachableError
 from node.custody.study import load_file
-from node.custody.wire import PeerUnreachableError
 from node.keys.did import parse_did
 from storage.schema.codec import encode, parse_typed_id
 from storage.schema.members import Appoint, Propose, VoteOn

@@ -4,8 +4,8 @@ import pytest
 
 from cli.client import Json
 from cli.errors import CliError, Exit
-from node.custody.sealing import Location, seal_pointer
-from node.custody.wire import KEY_SERVICE, ReleasedKey
+from node.custody.custodian import KEY_SERVICE, ReleasedKey
+from node.custody.encryption import Location, seal_pointer
 from node.keys.keyfile import load_key_file
 from storage.schema.access import RequestAccess
 from storage.schema.codec import encode, typed_id

@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from node.custody.wire import KEY_ANSWER, KEY_SERVICE, KeyRequest, Withheld
+from node.custody.custodian import KEY_ANSWER, KEY_SERVICE, KeyRequest, Withheld
 from storage.schema.codec import encode, parse_typed_id
 from storage.schema.consent import Revoke
 from storage.schema.receipt import Proven

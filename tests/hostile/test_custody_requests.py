@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from cli.client import Json
-from node.custody.wire import (
+from node.custody.custodian import (
     CONTENT_ANSWER,
     CONTENT_SERVICE,
     KEY_ANSWER,

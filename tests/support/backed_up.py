@@ -7,13 +7,11 @@ from pathlib import Path
 from pyrage import x25519
 
 from cli.home import NewHome, create_home
-from node.backup.creation import CreatedBackup, create, open_records, verify
-from node.backup.restoration import Restored, restore
+from node.backup.backups import CreatedBackup, Restored, create, open_records, restore, verify
 from node.backup.sets import Backups
 from node.config import Home, load_config
-from node.custody.data_keys import DataKey, DataKeys
 from node.custody.encryption import BlobSealer, new_data_key
-from node.custody.vault import Folder, Vault
+from node.custody.vault import DataKey, DataKeys, Folder, Vault
 from node.keys.keyfile import load_key_file
 
 NOW = datetime(2026, 11, 3, 2, 0, tzinfo=UTC)

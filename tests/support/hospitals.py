@@ -9,12 +9,11 @@ import trio
 
 from node.contracts.entries import RECORDS
 from node.custody.access import WithheldError
+from node.custody.custodian import ReleasedKey
 from node.custody.deposits import About
-from node.custody.encryption import decrypt_stream
+from node.custody.encryption import Release, decrypt_stream, open_data_key
 from node.custody.erasure import Erasures, Retention
-from node.custody.sealing import Release, open_data_key
 from node.custody.vault import CHECKSUM_BYTES, PIECE_BYTES, STORED_PIECE_BYTES, _checksum
-from node.custody.wire import ReleasedKey
 from storage.schema.access import AccessServed
 from storage.schema.record import HoldRecord
 from tests.support.live_node import LiveChain, MemberNode, all_is_done, sealing_secret

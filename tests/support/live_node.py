@@ -17,22 +17,18 @@ from node.custody import threads
 from node.custody.access import Gatekeeper, Reader
 from node.custody.classification import MisfiledRecords
 from node.custody.copies import Copies
-from node.custody.custodian import Custodian
-from node.custody.data_keys import DataKeys
+from node.custody.custodian import Custodian, PeerUnreachableError
 from node.custody.deposits import Deposits
-from node.custody.held_records import HeldRecords, Wholes
-from node.custody.inspection import Inspection
+from node.custody.filing_plan import KnownRecords
+from node.custody.held_records import HeldRecords, Inspection, Wholes
 from node.custody.key_boxes import KeyBoxes, KeyBoxStore
-from node.custody.known_records import KnownRecords
 from node.custody.label_keys import LabelKeys
 from node.custody.labels import Labels
-from node.custody.patient_names import PatientNames, PatientNumbers
-from node.custody.patient_search import LinkedFiles, PatientSearch, SearchNotes
+from node.custody.patient_names import LinkedFiles, PatientNames, PatientNumbers, PatientSearch, SearchNotes
 from node.custody.record_search import Catalogue, Listings
 from node.custody.staff import Staff
 from node.custody.study import Matching
-from node.custody.vault import Folder, Vault
-from node.custody.wire import PeerUnreachableError
+from node.custody.vault import DataKeys, Folder, Vault
 from node.epcis.capture import Capture
 from node.execution.includable import AdmissionError, admit, check_denials, check_payer
 from node.mail.mailer import Mailer, MailStore

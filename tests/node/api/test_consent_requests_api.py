@@ -8,7 +8,7 @@ from typing import Any
 import httpx
 import pytest
 
-from node.custody.sealing import Words, seal_words
+from node.custody.encryption import Words, seal_words
 from node.keys.did import encode_did
 from storage.schema.codec import typed_id
 from storage.schema.consent import AskForConsent

@@ -8,7 +8,7 @@ from typing import Any
 import httpx
 import pytest
 
-from node.custody.sealing import Same, make_link
+from node.custody.encryption import Same, make_link
 from node.keys.did import encode_did
 from storage.schema.codec import typed_id
 from storage.schema.people import LinkIdentity

@@ -11,7 +11,7 @@ import httpx
 import pytest
 
 from node.api.record import SUMMARY_COUNTS
-from node.custody.patient_search import NUMBERS_PER_HOUR, Query, SearchError
+from node.custody.patient_names import NUMBERS_PER_HOUR, Query, SearchError
 from node.fhir.people import Demographics, birth_dates, demographics_of, distance
 from node.keys.did import encode_did
 from storage.schema.codec import typed_id

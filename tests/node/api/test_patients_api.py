@@ -9,7 +9,7 @@ import httpx
 import pytest
 
 from node.api.services import NamedPeople
-from node.custody.sealing import Words, seal_words
+from node.custody.encryption import Words, seal_words
 from node.keys.did import encode_did
 from storage.schema.access import RequestAccess
 from storage.schema.codec import typed_id

@@ -11,8 +11,7 @@ import trio
 
 from node.contracts.entries import RECORDS
 from node.custody.deposits import About
-from node.custody.encryption import decrypt_stream
-from node.custody.sealing import Release, open_data_key, open_descriptions
+from node.custody.encryption import Release, decrypt_stream, open_data_key, open_descriptions
 from storage.schema.access import RequestReads
 from storage.schema.codec import parse_typed_id, typed_id
 from tests.support import story

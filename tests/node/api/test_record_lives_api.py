@@ -5,7 +5,7 @@ import httpx
 import pytest
 
 from node.contracts.entries import RECORDS
-from node.custody.sealing import Same, make_link, open_pointer
+from node.custody.encryption import Same, make_link, open_pointer
 from node.keys.did import encode_did
 from storage.schema.codec import parse_typed_id, typed_id
 from storage.schema.people import LinkIdentity

@@ -9,9 +9,8 @@ import trio
 
 from node.contracts.entries import RECORDS
 from node.custody import filing
-from node.custody.encryption import decrypt_stream
+from node.custody.encryption import Release, decrypt_stream, open_data_key, open_pointer
 from node.custody.held_records import read_details
-from node.custody.sealing import Release, open_data_key, open_pointer
 from node.fhir import file_formats
 from node.keys.did import encode_did
 from storage.database import DatabaseCorruptError

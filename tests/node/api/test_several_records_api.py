@@ -17,7 +17,7 @@ from node.custody import filing
 from node.custody.encryption import decrypt_stream, sealed_size_bytes
 from node.custody.filing import PatientTurns
 from node.custody.filing_plan import FilingError
-from node.fhir.references import RECORD_URN
+from node.fhir.facts import RECORD_URN
 from node.keys.did import encode_did
 from storage.schema.codec import parse_typed_id
 from storage.schema.record import REGISTERED_MAX

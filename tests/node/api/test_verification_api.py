@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.custody.inspection import Damage, Findings
+from node.custody.held_records import Damage, Findings
 from node.custody.vault import VaultUnreachableError
 from node.runtime.ledger import verify_running
 from storage.integrity import Finding, Report

@@ -11,8 +11,7 @@ import trio
 from pyrage import x25519
 
 from cli.home import NewHome, create_home
-from node.backup.creation import create
-from node.backup.restoration import Adopted, adopt
+from node.backup.backups import Adopted, adopt, create
 from node.backup.sets import OLD_KEY_FILE, BackupError, Backups
 from node.config import Home, load_config
 from node.custody import patient_names

@@ -12,13 +12,12 @@ import pytest
 from pyrage import x25519
 
 from node.backup.archive import seal, unpack
-from node.backup.restoration import restore
+from node.backup.backups import restore
 from node.backup.sets import BackupError
 from node.config import Home
 from node.custody.custodian import Custodian
 from node.custody.key_boxes import KeyBoxStore
-from node.custody.patient_names import PatientNames, PatientNumbers
-from node.custody.patient_search import SearchNote, SearchNotes
+from node.custody.patient_names import PatientNames, PatientNumbers, SearchNote, SearchNotes
 from node.custody.vault import STORED_PIECE_BYTES, Folder, Vault, transaction
 from node.fhir.people import Demographics
 from node.keys.keyfile import KeyFileError, load_key_file

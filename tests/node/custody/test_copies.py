@@ -6,8 +6,8 @@ import trio
 
 import node.custody.copies
 from node.custody.copies import CopyError
-from node.custody.data_keys import DataKey
-from node.custody.wire import COPY_ANSWER, COPY_REQUEST, CopiedKey
+from node.custody.custodian import COPY_ANSWER, COPY_REQUEST, CopiedKey
+from node.custody.vault import DataKey
 from storage.schema.codec import encode
 from storage.schema.consent import Period
 from storage.schema.record import RequestErasure

@@ -4,8 +4,7 @@ from pathlib import Path
 import pytest
 from nacl.public import PrivateKey
 
-from node.custody.data_keys import DataKey, DataKeyDamagedError, DataKeys
-from node.custody.vault import BlobNotFoundError, Folder
+from node.custody.vault import BlobNotFoundError, DataKey, DataKeyDamagedError, DataKeys, Folder
 
 SECRET = b"e" * 32
 PUBLIC = bytes(PrivateKey(SECRET).public_key)

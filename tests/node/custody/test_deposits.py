@@ -6,9 +6,8 @@ import trio
 
 from node.contracts.entries import RECORDS
 from node.custody.deposits import About, DepositError, Deposits
-from node.custody.encryption import decrypt_stream
+from node.custody.encryption import decrypt_stream, open_pointer
 from node.custody.labels import LabelError
-from node.custody.sealing import open_pointer
 from storage.schema.codes import CATEGORIES, LOINC, Category
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.small_ledger import Actor

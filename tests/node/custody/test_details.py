@@ -5,8 +5,8 @@ from hypothesis import strategies as st
 from node.contracts.entries import RECORDS, RecordEntry
 from node.contracts.policy import DAY_MAX, UNDATED
 from node.custody.deposits import About
+from node.custody.encryption import Location, open_pointer
 from node.custody.held_records import Details, pack_details, read_details, show_date
-from node.custody.sealing import Location, open_pointer
 from storage.schema.codec import UINT_MAX
 from storage.schema.codes import CATEGORIES
 from tests.support.hospitals import PIA, Hospitals, content_of

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 
 from node.custody.access import CustodianUnreachableError, WithheldError
 from node.custody.copies import CopyError
+from node.custody.custodian import CONTENT_ANSWER, KEY_ANSWER, KeyRequest, Withheld
 from node.custody.deposits import About
-from node.custody.sealing import Location, seal_pointer
-from node.custody.wire import CONTENT_ANSWER, KEY_ANSWER, KeyRequest, Withheld
+from node.custody.encryption import Location, seal_pointer
 from storage.schema.codec import encode
 from storage.schema.consent import Period, Revoke
 from storage.schema.record import HoldRecord, RegisterRecord

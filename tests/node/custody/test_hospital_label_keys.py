@@ -12,13 +12,13 @@ import node.custody.labels
 from node.contracts.access import read_request, standing_consents
 from node.contracts.entries import PEOPLE, RECORDS
 from node.contracts.policy import EMERGENCY, decide_as_holder
-from node.custody import sealing
+from node.custody import encryption
 from node.custody.access import WithheldError
+from node.custody.custodian import LABEL_ANSWER, KeyRequest, LabelRequest
 from node.custody.deposits import About
-from node.custody.known_records import PatientFile
+from node.custody.filing_plan import PatientFile
 from node.custody.label_keys import TAGS_PER_LABEL, group_tags, hospital_key, is_hospital_key, mark_of, tags_of
 from node.custody.labels import LabelKeyError, key_numbers
-from node.custody.wire import LABEL_ANSWER, KeyRequest, LabelRequest
 from node.views.trail import audit
 from node.views.treatment import Treatment
 from storage.schema.access import RequestAccess
@@ -60,13 +60,13 @@ class Labelling(Hospitals):
         return record
 
     async def written(self, draft: Provision, at: MemberNode | None = None, signer: Actor | None = None) -> Provision:
-        question = sealing.RuleQuestion(PIA.key, draft, draft.effect == "deny", b"k" * 32)
+        question = encryption.RuleQuestion(PIA.key, draft, draft.effect == "deny", b"k" * 32)
         chain_id = self.chain.genesis.chain_id
         if signer:
             question = replace(question, signed=(signer.key, sign(signer.seed, question.preimage(chain_id))))
         labels = (at or self.north).labels
-        sealed = sealing.seal_question(labels.keeper(PIA.key).encryption_key, question, chain_id)
-        return sealing.open_answer(question, await labels.write_rule(PIA.key, sealed)).provision
+        sealed = encryption.seal_question(labels.keeper(PIA.key).encryption_key, question, chain_id)
+        return encryption.open_answer(question, await labels.write_rule(PIA.key, sealed)).provision
 
     def exclude(self, rule: Provision) -> bytes:
         outcome = self.chain.do("consent.exclude", Exclude(rule, False), [PIA])

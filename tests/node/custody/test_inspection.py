@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from node.custody.deposits import About
-from node.custody.inspection import Findings
+from node.custody.held_records import Findings
 from tests.support.hospitals import PIA, Hospitals, change_byte, content_of
 
 

@@ -10,10 +10,9 @@ import trio
 from node.contracts import access as permits
 from node.contracts.entries import ACCESSES, RECORDS
 from node.custody.access import WithheldError
+from node.custody.custodian import CONTENTS_BYTES_MAX, KeysRequest, OpenedRead, ReleasedKeys
 from node.custody.deposits import About
-from node.custody.encryption import decrypt_stream
-from node.custody.sealing import Release, open_data_key, open_descriptions
-from node.custody.wire import CONTENTS_BYTES_MAX, KeysRequest, OpenedRead, ReleasedKeys
+from node.custody.encryption import Release, decrypt_stream, open_data_key, open_descriptions
 from storage.schema.access import RequestReads
 from storage.schema.codec import encode
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, change_byte, content_of, copied

@@ -6,9 +6,9 @@ import pytest
 import trio
 
 from node.custody.copies import CopyError
-from node.custody.data_keys import DataKey
-from node.custody.inspection import Findings
-from node.custody.wire import COPY_ANSWER, COPY_REQUEST, CopyRequest, Withheld
+from node.custody.custodian import COPY_ANSWER, COPY_REQUEST, CopyRequest, Withheld
+from node.custody.held_records import Findings
+from node.custody.vault import DataKey
 from storage.schema.codec import encode
 from storage.schema.record import DestroyedRecord, RequestErasure
 from tests.support.hospitals import BEN, CONTENT, PIA, Hospitals, blob_of, change_byte, copied, read, whole

@@ -9,7 +9,7 @@ import pytest
 import node.custody.copies
 from node.custody.access import WithheldError
 from node.custody.copies import CopyError
-from node.custody.wire import KeyRequest
+from node.custody.custodian import KeyRequest
 from node.views.record import show_erasure, show_record
 from node.views.trail import audit
 from storage.schema.access import ServeAccess

@@ -1,6 +1,6 @@
 import pytest
 
-from node.custody.sealing import Same, SealError, make_link, read_link
+from node.custody.encryption import Same, SealError, make_link, read_link
 from storage.schema.people import LINK_READERS, SEALED_LINK_BYTES
 from tests.support.live_node import sealing_secret
 from tests.support.small_ledger import Actor

@@ -10,10 +10,9 @@ from node.api.services import Commits
 from node.contracts.entries import MEMBERS
 from node.contracts.protocol import version_in_force
 from node.contracts.study import COUNTS, SEALED_RULES
-from node.custody.custodian import Custodian
+from node.custody.custodian import Custodian, PeerUnreachableError
 from node.custody.sealed_research import FileView, open_list, open_ticket, seal_choice
 from node.custody.study import Counting, Matching, Question, load_file
-from node.custody.wire import PeerUnreachableError
 from node.views.rendering import show_time_ms
 from storage.schema.block import Outcome
 from storage.schema.codec import encode, typed_id

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from nacl.public import PrivateKey
 
-from node.custody.sealing import WORDS_BYTES_MAX, SealError, Words, find_words, open_words, seal_words
+from node.custody.encryption import WORDS_BYTES_MAX, SealError, Words, find_words, open_words, seal_words
 from storage.schema.emergency import WORDS_SEALED_BYTES, SealedWords
 
 PATIENT, MEMBER, OTHER = (bytes(PrivateKey(letter * 32)) for letter in (b"p", b"m", b"o"))

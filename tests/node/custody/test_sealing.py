@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from nacl.public import PrivateKey
 
-from node.custody.sealing import (
+from node.custody.encryption import (
     Location,
     Release,
     SealError,

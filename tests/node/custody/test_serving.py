@@ -7,10 +7,9 @@ import trio.testing
 
 from node.contracts.entries import ACCESSES
 from node.custody.access import WithheldError
-from node.custody.encryption import BlobChangedError
-from node.custody.sealing import SealError, open_data_key
+from node.custody.custodian import KEY_ANSWER, KeyRequest, ReleasedKey, Withheld
+from node.custody.encryption import BlobChangedError, SealError, open_data_key
 from node.custody.vault import PIECE_BYTES
-from node.custody.wire import KEY_ANSWER, KeyRequest, ReleasedKey, Withheld
 from node.mempool import Mempool
 from storage.schema.access import RequestAccess
 from storage.schema.codec import encode

@@ -6,8 +6,8 @@ import pytest
 
 from node.custody.access import WithheldError
 from node.custody.copies import CopyError
+from node.custody.custodian import COPY_ANSWER, CopyRequest, Withheld
 from node.custody.deposits import About
-from node.custody.wire import COPY_ANSWER, CopyRequest, Withheld
 from node.views.access import check_consent
 from storage.schema.access import RequestAccess
 from storage.schema.codec import encode

@@ -6,8 +6,8 @@ import pytest
 import trio
 
 from node.custody.access import ReleaseError, WithheldError
+from node.custody.custodian import KeyRequest
 from node.custody.deposits import About
-from node.custody.wire import KeyRequest
 from storage.schema.people import Delegate, RevokePractitioner
 from storage.schema.record import HoldRecord, release_preimage
 from storage.schema.signatures import sign

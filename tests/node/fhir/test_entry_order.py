@@ -4,7 +4,7 @@ import json
 
 from cli.record_import import Resource
 from node.fhir.classification import Classification
-from node.fhir.references import referred_first
+from node.fhir.facts import referred_first
 
 
 def resource(name: str, *references: str, source: str | None = None) -> Resource:

@@ -2,7 +2,7 @@
 
 import tracemalloc
 
-from node.fhir.references import links_in, with_records
+from node.fhir.facts import links_in, with_records
 
 
 def test_only_references_that_may_name_an_entry_are_found() -> None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from node.fhir.validation import FAULTS_MAX, faults_in, without_empty
+from node.fhir.elements import FAULTS_MAX, faults_in, without_empty
 
 OBSERVATION = {"resourceType": "Observation", "status": "final", "code": {"text": "HbA1c"}}
 

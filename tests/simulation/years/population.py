@@ -8,7 +8,7 @@ import trio
 from node.contracts.entries import RECORDS
 from node.custody.access import WithheldError
 from node.custody.deposits import About
-from node.custody.sealing import Release
+from node.custody.encryption import Release
 from storage.schema.access import RequestAccess
 from storage.schema.consent import Exclude, Grant
 from storage.schema.people import ChooseMember, EnrolPractitioner, Follow, RegisterPatient

@@ -14,8 +14,7 @@ from msgspec.structs import replace
 from pyrage import x25519
 
 from cli.home import NewHome, appoint, create_home
-from node.backup.creation import create
-from node.backup.restoration import adopt, restore
+from node.backup.backups import adopt, create, restore
 from node.backup.sets import Backups
 from node.config import Home, load_config
 from node.keys.keyfile import KeyFile, create_key_file, load_key_file, new_secrets
