@@ -31,7 +31,7 @@ from cli.session import Session
 from node.config import ENVIRONMENT_PREFIX, BucketSettings, Config, ConfigError, Home, load_config, parse_multiaddr
 from node.custody.vault import mounts_of, why_no_writes, written_folders
 from node.keys.keyfile import KeyFileError, KeyFileNotPrivateError, load_key_file
-from node.mail.smtp import MailError, MailServer
+from node.mail.messages import MailError, MailServer
 from storage.schema.codec import DecodeError
 from storage.schema.members import decode_addresses
 from storage.schema.protocol import FIRST_PROGRAMS, how_to_support

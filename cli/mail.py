@@ -15,8 +15,7 @@ from cli.output import Answer, facts
 from cli.session import Session
 from node.config import load_config
 from node.keys.did import encode_did
-from node.mail.smtp import MailError, MailServer, Message, MessageRefusedError, parse_address
-from node.mail.words import Language, single_text
+from node.mail.messages import Language, MailError, MailServer, Message, MessageRefusedError, parse_address, single_text
 
 _PAGE = "see docs/operating/mail.md"
 _who = click.option("--as", "who", metavar="NAME", help="Who gets the messages.  [the only key]")

@@ -22,11 +22,10 @@ from cli.options import reading
 from cli.output import Answer, Progress, facts, rfc3339, table, to_the_second
 from cli.session import Session
 from node.config import Config, LogSource, load_config
-from node.own_log.formats import Delivery, read_fields
+from node.own_log.formats import KINDS, Delivery, Kind, TableRow, read_fields
 from node.own_log.intake import LINES, SOURCES, Batch, EventError, FormError, Intake, Report, Store
 from node.own_log.lines import Access, SourceState
 from node.own_log.officer_rules import OFFICER, Employee, ListedPatient, plain_id
-from node.own_log.officer_tables import KINDS, Kind, Row
 
 # --- Logs of accesses -------------------------------------------------------------------------------------------------
 
@@ -292,13 +291,13 @@ def _source_of_table(config: Config, chosen: dict[str, Any]) -> LogSource:
 
 def _read_table(
     file: Path, kind: Kind, columns: Sequence[str], source: LogSource, refusals: _Refusals
-) -> tuple[dict[str, str], dict[str, Row], str]:
+) -> tuple[dict[str, str], dict[str, TableRow], str]:
     """Return the columns, the rows by their place, and what was assumed about the encoding."""
     named = {field.strip().lower(): title for field, _, title in (each.partition("=") for each in columns)}
     if wrong := [field for field, title in named.items() if field not in kind.titles or not title]:
         raise usage_error(f"--column {wrong[0]} is not FIELD=TITLE", f"the fields are {', '.join(kind.titles)}")
     titles = {field: [named[field]] if field in named else each.split(",") for field, each in kind.titles.items()}
-    rows, today = dict[str, Row](), datetime.fromtimestamp(time.time(), UTC).date()
+    rows, today = dict[str, TableRow](), datetime.fromtimestamp(time.time(), UTC).date()
     with file.open("rb") as opened:
         delivery = _delivery(opened, source)
         try:
@@ -326,9 +325,9 @@ def _refuse(refusals: _Refusals, where: str, error: EventError) -> None:
     refusals.setdefault((error.element, error.reason), [0, where])[0] += 1
 
 
-def _join_departments(rows: Sequence[Row]) -> list[Row]:
+def _join_departments(rows: Sequence[TableRow]) -> list[TableRow]:
     """Join the rows of one member of staff: tables have one for each department."""
-    joined: dict[object, Row] = {}
+    joined: dict[object, TableRow] = {}
     for at, row in enumerate(rows):
         if not isinstance(row, Employee):
             joined[at] = row
@@ -339,7 +338,7 @@ def _join_departments(rows: Sequence[Row]) -> list[Row]:
     return list(joined.values())
 
 
-def _send_rows(session: Session, kind: str, rows: Sequence[Row], *, replaces: bool) -> _StoredRows:
+def _send_rows(session: Session, kind: str, rows: Sequence[TableRow], *, replaces: bool) -> _StoredRows:
     """Store rows. Return the node's answers as one."""
     refused, shortened, done = list[str](), list[str](), 0
     with Progress("stored", "rows") as progress:
@@ -352,8 +351,8 @@ def _send_rows(session: Session, kind: str, rows: Sequence[Row], *, replaces: bo
     return _StoredRows(refused, shortened)
 
 
-def _batches(rows: Sequence[Row], rows_max: int) -> Iterator[list[Row]]:
-    batch, size_bytes = list[Row](), 0
+def _batches(rows: Sequence[TableRow], rows_max: int) -> Iterator[list[TableRow]]:
+    batch, size_bytes = list[TableRow](), 0
     for row in rows:
         batch.append(row)
         if (size_bytes := size_bytes + len(msgspec.json.encode(row)) + 1) > _BATCH_BYTES or len(batch) == rows_max:

@@ -16,8 +16,7 @@ from node.api.replies import (
 from node.api.services import Services
 from node.contracts.entries import PEOPLE, present_name
 from node.mail.mailer import Mailbox, Subscriber
-from node.mail.smtp import MailError, readable_address
-from node.mail.words import Language
+from node.mail.messages import Language, MailError, readable_address
 
 Addressee = Annotated[str, Path(max_length=64, description="the DID of the person who gets the messages")]
 

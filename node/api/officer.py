@@ -59,7 +59,7 @@ from node.own_log.officer_rules import (
     plain_id,
 )
 from node.own_log.officer_store import Complaint, Visit
-from node.own_log.patient_logs import NamePolicy
+from node.own_log.seals import NamePolicy
 from node.views.rendering import show_time_ms
 from storage.schema.receipt import verify_receipt
 

@@ -43,7 +43,7 @@ from node.own_log.intake import (
 )
 from node.own_log.line_store import END_MS, LogError
 from node.own_log.lines import ACTIONS_SEEN, AHEAD_MAX_MS, LEDGER, OWN_SOURCE, REPEAT, Access, Entry, LogPage, entry_of
-from node.own_log.patient_logs import (
+from node.own_log.seals import (
     PAGE_LINES_MAX,
     LinesQuery,
     LogUnavailableError,

@@ -21,12 +21,10 @@ from node.contracts.product import UNDO_DAYS
 from node.contracts.signers import load_speaker
 from node.keys.did import encode_did
 from node.trade.acts import Agreement
-from node.trade.book import Handover
+from node.trade.book import Handover, Pack, TradeError
 from node.trade.house import House
 from node.trade.sending import Done
-from node.trade.stock import Pack, TradeError
-from node.trade.verdict import Answer, Facts, Reading, answer_to, may_give_unchecked
-from node.trade.verification import is_made_here
+from node.trade.verification import Answer, Facts, Reading, answer_to, is_made_here, may_give_unchecked
 from node.views.product import show_lot, show_rights
 from node.views.rendering import show_id, show_time_ms, show_time_s
 from storage.ledger import Ledger
@@ -831,7 +829,7 @@ class _Verdicts:
         self._services = services
 
     async def facts(self, pack: Pack, *, is_guessed: bool = False, in_hand: bool = True) -> Facts:
-        """Return the facts for ``node.trade.verdict``.
+        """Return the facts for ``node.trade.verification``.
 
         Raises:
             TradeError: some lists of this product's serial numbers are missing here.

@@ -15,26 +15,35 @@ from typing import NamedTuple
 import msgspec
 import trio
 
-from node.epcis.acts import Acts, OtherEvents, SharedAnswers
-from node.epcis.comparison import OBSERVED_WORDS, Contents, LedgerParts, Observed, UnprovenError, makes_packs
+from node.epcis.acts import Acts, OtherEvents, RemadePacks, SharedAnswers, Transformations, used_first
+from node.epcis.comparison import (
+    OBSERVED_WORDS,
+    RECEIVING,
+    Contents,
+    LaterShipments,
+    LedgerParts,
+    Observed,
+    UnprovenError,
+    makes_packs,
+    step_of,
+)
 from node.epcis.document import Document, read_event
-from node.epcis.event_id import event_id, plain_id
-from node.epcis.meaning import RECEIVING, LaterShipments, step_of
 from node.epcis.model import (
     AggregationEvent,
     AnyEvent,
     Json,
     TransformationEvent,
     canonical_uri,
+    event_id,
     milliseconds,
+    plain_id,
     things_of,
 )
 from node.epcis.store import Captured, EventStore, Key, NewEvent, StoreFullError
-from node.epcis.transformations import RemadePacks, Transformations, used_first
 from node.keys.did import DidError
+from node.trade.book import TradeError
 from node.trade.house import House
 from node.trade.sending import Done, Settlement
-from node.trade.stock import TradeError
 from storage.database import HistoryError
 from storage.ledger import Ledger
 from storage.schema.gs1 import Gs1Error

@@ -18,7 +18,6 @@ from typing import Any, NamedTuple
 import msgspec
 
 from node.epcis.document import stored_prefixes
-from node.epcis.event_id import plain_id
 from node.epcis.model import (
     BUSINESS_STEP,
     DISPOSITION,
@@ -30,6 +29,7 @@ from node.epcis.model import (
     identifiers,
     instant,
     milliseconds,
+    plain_id,
     things_of,
 )
 from node.trade.files import DAMAGED, FileDamagedError, attached, open_file

@@ -25,8 +25,18 @@ from node.custody.staff import Staff
 from node.custody.threads import in_thread
 from node.custody.vault import VaultError, transaction
 from node.keys.did import encode_did
-from node.mail.smtp import MailError, MailServer, Message, MessageRefusedError, parse_address
-from node.mail.words import Kind, Language, Line, news_text, single_text
+from node.mail.messages import (
+    Kind,
+    Language,
+    Line,
+    MailError,
+    MailServer,
+    Message,
+    MessageRefusedError,
+    news_text,
+    parse_address,
+    single_text,
+)
 from node.metrics import Metrics
 from storage.database import HistoryError
 from storage.ledger import Ledger

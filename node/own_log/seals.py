@@ -6,31 +6,36 @@
 import logging
 import sqlite3
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import closing
 from functools import cached_property, partial
 from hashlib import sha256
 from itertools import groupby
 from pathlib import Path
-from typing import NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
+import msgspec
 import trio
 from nacl.exceptions import CryptoError
 from nacl.secret import Aead
 
-from node.contracts.entries import MEMBERS
+from node.contracts.entries import MEMBERS, PEOPLE
 from node.contracts.own_log import PAUSE_MS, SEALS, SealEntry
 from node.contracts.protocol import version_in_force
+from node.contracts.signers import reads_as_patient
 from node.custody.access import RepeatedRead
-from node.custody.custodian import CommitFeed, Custodian, why_refused
+from node.custody.custodian import CommitFeed, Custodian, Peers, PeerUnreachableError, why_refused
+from node.custody.patient_names import PatientNumbers
 from node.custody.threads import in_thread
+from node.custody.vault import VaultError
 from node.execution.includable import Submit
-from node.keys.did import encode_did
-from node.own_log.line_store import LogError
+from node.keys.did import DidError, encode_did, is_did, parse_did
+from node.own_log.line_store import END_MS, LogError, StoredLine
 from node.own_log.lines import (
     HOUR_DEPTH,
     NEWEST_DEPTH,
     OWN_SOURCE,
+    PROGRAM,
     Closing,
     Line,
     LineProof,
@@ -46,6 +51,7 @@ from node.own_log.lines import (
     line_id,
     newest_key,
     newest_value,
+    pass_message,
     prove_line,
     repeated_read,
 )
@@ -53,10 +59,13 @@ from node.own_log.officer_store import OfficerStore
 from storage.database import HistoryError
 from storage.ledger import Ledger
 from storage.merkle.state_tree import StateTree, bucket_index
-from storage.schema.codec import encode
+from storage.schema.codec import Uint, encode
 from storage.schema.declaring import DECLARED
 from storage.schema.own_log import LogSealed, SealLog, seal_id
 from storage.schema.receipt import StateEntry, StateProof
+from storage.schema.signatures import SignatureError, verify_signature
+
+# --- JOIN seals -------------------------------------------------------------------------------------------------------
 
 log = logging.getLogger("caretrace.own_log")
 
@@ -643,3 +652,214 @@ class Sealer:
         except HistoryError as error:
             log.warning("there is no receipt for seal %d: %s", seal.number, error)
         return None
+
+
+# --- JOIN patient_logs ------------------------------------------------------------------------------------------------
+# Shows a patient's part of this member's log, and fetches their part of the logs of other members.
+#
+# Another member answers only if the patient or a delegate has signed a pass for the asking member. So no hospital learns
+# by itself who has looked at a patient in another one.
+
+LOG_SERVICE = "custody.log"
+LINES_TIMEOUT_S, PROOFS_TIMEOUT_S = 3.0, 20.0
+PASS_S_MAX = 2 * 3600
+PAGE_LINES_MAX = 1000
+SAME_TIME_LINES_MAX = 10_000
+ANSWER_BYTES_MAX = 7 << 20
+
+T = TypeVar("T")
+Names = Literal["name", "role", "withheld"]
+_Ms = Annotated[int, msgspec.Meta(ge=0, le=END_MS)]
+_Short = Annotated[str, msgspec.Meta(max_length=16)]
+
+
+class NamePolicy(NamedTuple):
+    """What a hospital tells patients about its staff, and why it withholds the rest."""
+
+    names: Names = "name"
+    reason: str = ""
+
+
+class LinesQuery(msgspec.Struct, frozen=True, tag="lines"):
+    """Asks for about ``limit`` lines, from ``from_ms`` and before ``until_ms``. The answer is ``MemberLines``."""
+
+    from_ms: _Ms
+    until_ms: _Ms
+    limit: Annotated[int, msgspec.Meta(ge=1, le=PAGE_LINES_MAX)]
+
+
+class SealsQuery(msgspec.Struct, frozen=True, tag="seals"):
+    """Asks for a ``LogPage`` of one of the patient's ids."""
+
+    log: _Short
+    seal: _Ms | None
+
+
+class ProofQuery(msgspec.Struct, frozen=True, tag="proof"):
+    """Asks for the encoded proof of one line."""
+
+    line: _Short
+
+
+Query = LinesQuery | SealsQuery | ProofQuery
+
+
+class ShownLine(msgspec.Struct, frozen=True, array_like=True):
+    """A masked line, with the name and the role as far as the hospital tells them."""
+
+    log: _Short
+    line: Line
+    seal: Uint | None
+    name: str | None
+    role: str
+
+
+class MemberLines(msgspec.Struct, frozen=True, kw_only=True):
+    """A patient's newest lines at one member. It never ends between two lines of the same time.
+
+    Attributes:
+        period: the times of the first and the last line that the member's systems have sent about any patient.
+        knows_number: whether the member knows a hospital number of this patient.
+        logs: the short names of the patient's ids that have lines.
+    """
+
+    lines: tuple[ShownLine, ...]
+    has_more: bool
+    period: tuple[Uint, Uint] | None
+    knows_number: bool
+    logs: tuple[_Short, ...]
+    names: Names
+    reason: str
+
+
+class _Request(msgspec.Struct, frozen=True):
+    signed_pass: Annotated[str, msgspec.Meta(max_length=512)]
+    height: Uint
+    query: Query
+
+
+class LogUnavailableError(Exception):
+    """Another member did not answer, refused the pass, or cannot read its log."""
+
+    code = "log.unavailable"
+
+
+class PatientLogs:
+    """The logs of all members, as far as they are about one patient."""
+
+    def __init__(
+        self,
+        own_log: OwnLog,
+        policy: NamePolicy,
+        custodian: Custodian,
+        ledger: Ledger,
+        numbers: PatientNumbers,
+        peers: Peers,
+        wall_ms: Callable[[], int],
+        catch_up: Callable[[int], Awaitable[bool]],
+    ) -> None:
+        """``catch_up`` waits until this node has a height, and returns whether it has."""
+        self._log = own_log
+        self.policy = policy
+        self._custodian = custodian
+        self._ledger = ledger
+        self._numbers = numbers
+        self._peers = peers
+        self._wall_ms = wall_ms
+        self._catch_up = catch_up
+
+    def patient_of(self, signed_pass: str, member: str) -> bytes | None:
+        """Return the patient whose lines a member may fetch with a pass; None if the pass is not valid for it now."""
+        try:
+            patient_did, signer_did, until, signature = signed_pass.split(".")
+            patient, signer, now_s = parse_did(patient_did), parse_did(signer_did), self._wall_ms() // 1000
+            person = PEOPLE.get(self._ledger.state, signer)
+            if person is None or not now_s <= int(until) <= now_s + PASS_S_MAX:
+                return None
+            message = pass_message(self._custodian.chain_id, member, patient_did, int(until))
+            verify_signature(person.signing_key, message, bytes.fromhex(signature))
+        except (ValueError, DidError, SignatureError):
+            return None
+        return patient if reads_as_patient(self._ledger.state, patient, signer, now_s) else None
+
+    async def own(self, patient: str, query: Query) -> Any:
+        """Answer from this member's log, for a DID with its hospital numbers, or for one number.
+
+        Raises:
+            VaultError: the log or the numbers cannot be read.
+        """
+        return await in_thread(self._answer, patient, query, reads_only=True)
+
+    async def of_peer(self, member: str, signed_pass: str, query: Query, form: type[T]) -> T | None:
+        """Ask another member. Return None if it has no such log or line.
+
+        Raises:
+            LogUnavailableError: it gave no answer.
+        """
+        request = msgspec.msgpack.encode(_Request(signed_pass, self._ledger.head.header.height, query))
+        timeout_s = LINES_TIMEOUT_S if isinstance(query, LinesQuery) else PROOFS_TIMEOUT_S
+        try:
+            answer = msgspec.msgpack.decode(await self._peers.request(member, LOG_SERVICE, request, timeout_s))
+            return None if answer is None else msgspec.convert(answer, form)
+        except (PeerUnreachableError, msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+            log.warning("%s did not show a patient's part of its access log: %s", member, type(error).__name__)
+            raise LogUnavailableError(f"{member} did not show its access log") from None
+
+    async def on_request(self, peer: str, payload: bytes) -> bytes:
+        """Answer a member that has a patient's pass. The answer is empty if it is refused."""
+        try:
+            request = msgspec.msgpack.decode(payload, type=_Request)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            log.warning("%s sent a malformed request for the access log", peer)
+            return b""
+        # Attack: a member uses the pass of a key that was replaced, at a node that lags behind.
+        patient = self.patient_of(request.signed_pass, peer) if await self._catch_up(request.height) else None
+        if patient is None:
+            return b""
+        try:
+            answer = msgspec.msgpack.encode(await self.own(encode_did(patient), request.query))
+        except VaultError as error:
+            log.error("%s asked for a patient's lines, but %s", peer, error)
+            return b""
+        return answer if len(answer) <= ANSWER_BYTES_MAX else b""
+
+    def _answer(self, patient: str, query: Query) -> MemberLines | LogPage | bytes | None:
+        numbers = self._numbers.numbers_of(parse_did(patient)) if is_did(patient) else [patient]
+        masks = {each: mask for each in (patient, *numbers) if (mask := self._log.mask_of(each))}
+        with_names = self.policy.names == "name"
+        match query:
+            case LinesQuery():
+                found, has_more = self._lines(list(masks), query)
+                lines = tuple(self._shown(each, masks[each.patient]) for each in found if each.patient)
+                logs = tuple(mask.log for mask in masks.values())
+                return MemberLines(
+                    lines=lines,
+                    has_more=has_more,
+                    period=self._log.ehr_period(),
+                    knows_number=bool(numbers),
+                    logs=logs,
+                    names=self.policy.names,
+                    reason=self.policy.reason,
+                )
+            case SealsQuery():
+                ids = (each for each, mask in masks.items() if mask.log == query.log)
+                return next((self._log.page(each, query.seal, with_names=with_names) for each in ids), None)
+            case ProofQuery():
+                proofs = (self._log.prove(each, query.line, with_name=with_names) for each in masks)
+                return next((encode(proof) for proof in proofs if proof), None)
+
+    def _lines(self, ids: Sequence[str], query: LinesQuery) -> tuple[list[StoredLine], bool]:
+        """Return the newest lines, and whether there are older ones."""
+        page = self._log.lines_of(ids, from_ms=query.from_ms, until_ms=query.until_ms, limit=query.limit)
+        if page.next is None:
+            return page.lines, False
+        last_ms = page.next.time_ms
+        same = self._log.lines_of(ids, from_ms=last_ms, after=page.next, limit=SAME_TIME_LINES_MAX)
+        older = self._log.lines_of(ids, from_ms=query.from_ms, until_ms=last_ms, limit=1)
+        return page.lines + same.lines, bool(older.lines)
+
+    def _shown(self, stored: StoredLine, mask: Mask) -> ShownLine:
+        line, names = mask(stored.line), self.policy.names
+        name = mask.people.get(line.who) if names == "name" else None
+        role = stored.role if names != "withheld" or stored.role == PROGRAM else ""
+        return ShownLine(mask.log, line, stored.seal, name.text if name else None, role)

@@ -16,22 +16,28 @@ from node.contracts.product import known_series, unusable_lots
 from node.contracts.protocol import version_in_force
 from node.contracts.rule import ContractError
 from node.custody.custodian import Peers, PeerUnreachableError
-from node.trade.book import DELIVERY_BYTES_MAX, LINEAGE_MAX, Book, Delivery, Earlier, Price, new_terms
-from node.trade.deliveries import DELIVERY_SERVICE, KEY_SERVICE
-from node.trade.sending import Done, Sending, Settlement
-from node.trade.serials import SERIALS, Serials, Unit, root_of
-from node.trade.stock import (
+from node.trade.book import (
+    DELIVERY_BYTES_MAX,
+    LINEAGE_MAX,
+    Book,
+    Delivery,
+    Earlier,
     Held,
     Pack,
+    Price,
     Selection,
     Stock,
     TradeError,
     check_keys,
     goods_of,
     in_calls,
+    new_terms,
     runs_by_series,
     runs_of,
 )
+from node.trade.deliveries import DELIVERY_SERVICE, KEY_SERVICE
+from node.trade.sending import Done, Sending, Settlement
+from node.trade.serials import SERIALS, Serials, Unit, root_of
 from node.views.rendering import show_time_s
 from storage.ledger import Ledger
 from storage.schema.codec import DecodeError, encode

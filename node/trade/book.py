@@ -1,6 +1,7 @@
 """A member's own book: the keys that hold its goods, the labels of its containers, and the terms of its shipments."""
 
-from collections.abc import Iterable, Sequence
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from threading import Lock
 from typing import Annotated, Any, NamedTuple
@@ -8,13 +9,32 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 from nacl.utils import random
 
+from node.contracts.product import lot_of
 from node.custody.custodian import Custodian
 from node.custody.encryption import open_at_rest, seal_at_rest
 from node.trade.files import attached, open_file
-from node.trade.serials import Unit
+from node.trade.serials import Serials, Unit
+from node.views.rendering import show_time_ms, show_time_s
+from storage.ledger import Ledger
+from storage.schema import gs1
 from storage.schema.codec import Bytes16, Bytes32, Form, MemberName, Uint, Value, encode, tagged_digest
-from storage.schema.product_state import Runs
+from storage.schema.declaring import StateReader
+from storage.schema.product import RUNS_MAX, Goods, Part, Run, lot_id, unit_id
+from storage.schema.product_state import (
+    HOLDINGS,
+    LOTS,
+    SERIES,
+    UNITS,
+    HoldingEntry,
+    LotEntry,
+    Runs,
+    SeriesEntry,
+    holds,
+    without,
+)
 from storage.schema.signatures import public_key_of
+
+# --- JOIN book --------------------------------------------------------------------------------------------------------
 
 # --- The terms of a shipment ------------------------------------------------------------------------------------------
 # The ledger has a commitment to the terms, and only the sender and the receiver can open it. The commitment covers the
@@ -439,3 +459,332 @@ class Book:
 
 def _handover(row: tuple[Any, ...]) -> Handover:
     return Handover(**dict(zip(Handover.__struct_fields__, row, strict=True)))
+
+
+# --- JOIN stock -------------------------------------------------------------------------------------------------------
+# Finds which packs and containers a member holds now. The book says where to look, and the ledger what is true.
+
+
+class TradeError(Exception):
+    """This act is not possible.
+
+    Attributes:
+        code: stable, one of ``storage.schema.refusals``.
+        field: the field of the request that is at fault; empty if none is.
+    """
+
+    def __init__(self, code: str, detail: str, field: str = "") -> None:
+        """Give the code, the reason in words, and the field."""
+        super().__init__(detail)
+        self.code = code
+        self.field = field
+
+
+KEYS_MAX = 3
+ARRIVING = "is on its way to this member, who has to receive it first"
+
+
+class Pack(NamedTuple):
+    """A single pack as people name it: GTIN and serial number, and the lot and expiry (``YYMMDD``) printed on it."""
+
+    gtin: str
+    serial: str
+    lot: str | None = None
+    expiry: str | None = None
+
+
+class Held(NamedTuple):
+    """A holding of this member, and the key that holds it, or that holds the outermost holding around it."""
+
+    holding: bytes
+    entry: HoldingEntry
+    key: bytes
+
+
+class Selection(NamedTuple):
+    """Goods that were found, and the keys that hold them."""
+
+    goods: Goods
+    keys: tuple[bytes, ...]
+
+
+class Stock:
+    """Finds what this member holds."""
+
+    def __init__(self, ledger: Ledger, book: Book, serials: Serials) -> None:
+        """Look up holdings in the book, and check them on the ledger."""
+        self._ledger = ledger
+        self._book = book
+        self._serials = serials
+
+    def unit(self, pack: Pack) -> Unit:
+        """Return the unit with a pack's data.
+
+        Raises:
+            TradeError: no such serial number was commissioned, or for another lot or expiry.
+            Gs1Error: its expiry is no date.
+        """
+        found = self.commissioned(pack)
+        if not found:
+            raise TradeError("product.no_series", f"this node knows no unit {pack.serial} of {pack.gtin}", "serial")
+        if pack.lot is not None:
+            found = [unit for unit in found if self._is_of(unit, lot_id(pack.gtin, pack.lot))]
+        if not found:
+            raise TradeError("product.wrong_lot", f"unit {pack.serial} does not belong to the lot {pack.lot}", "lot")
+        if pack.expiry is not None:
+            self._check_expiry(found[0], pack.expiry)
+        return found[0]
+
+    def commissioned(self, pack: Pack) -> list[Unit]:
+        """Return the units with this serial number that are on the ledger.
+
+        This node also has the lists of commissions that are pending, or were refused or undone.
+        """
+        listed = self._serials.find(pack.gtin, pack.serial)
+        return [unit for unit in listed if SERIES.get(self._ledger.state, unit.series) is not None]
+
+    def series_and_lot(self, series: bytes) -> tuple[SeriesEntry, LotEntry]:
+        """Return the entries of a series that is on the ledger, and of its lot."""
+        state = self._ledger.state
+        entry = SERIES.get(state, series)
+        assert entry is not None, "units that were found were commissioned"
+        return entry, lot_of(entry, state)
+
+    def _check_expiry(self, unit: Unit, expiry: str) -> None:
+        series = SERIES.get(self._ledger.state, unit.series)
+        lot = None if series is None else LOTS.get(self._ledger.state, series.lot)
+        if lot is not None and not gs1.is_expiry(expiry, lot.expiry_s):
+            detail = f"lot {lot.lot} expires on {show_time_s(lot.expiry_s)[:10]}, and the pack shows {expiry} (YYMMDD)"
+            raise TradeError("product.wrong_expiry", detail, "expiry")
+
+    def _is_of(self, unit: Unit, lot: bytes) -> bool:
+        series = SERIES.get(self._ledger.state, unit.series)
+        return series is not None and series.lot == lot
+
+    def recalled(self, series: bytes, runs: Runs) -> Runs:
+        """Return which of these units of a series are recalled."""
+        entry = SERIES.get(self._ledger.state, series)
+        lot = None if entry is None else LOTS.get(self._ledger.state, entry.lot)
+        if entry is None or lot is None:
+            return ()
+        return runs if lot.level is not None else without(runs, without(runs, entry.recalled))
+
+    def any_of(self, gtin: str, lot: str) -> Pack:
+        """Return any unpacked pack of a lot, for devices of which only the lot is known.
+
+        Raises:
+            TradeError: this member has no such pack, or only some of its packs are recalled.
+        """
+        state, named = self._ledger.state, lot_id(gtin, lot)
+        found: list[tuple[bytes, Runs]] = []
+        for series in self._book.series():
+            entry = SERIES.get(state, series)
+            if entry is None or entry.lot != named:
+                continue
+            for holding in self._book.holdings_with(series):
+                held = HOLDINGS.get(state, holding)
+                free = () if held is None or held.is_closed else without(held.runs_of(series), entry.quarantined)
+                if held is not None and free and self.key_of(state, held):
+                    found.append((series, free))
+        if not found:
+            raise TradeError("product.not_holder", "this member has no unpacked device of this lot", "lot")
+        recalled = [(series, self.recalled(series, free)) for series, free in found]
+        if recalled != found and any(runs for _, runs in recalled):
+            detail = "some devices of this lot are recalled: name the serial number, or put the recalled ones aside"
+            raise TradeError("product.recalled", detail, "serial")
+        series, free = found[0]
+        serial = self._serials.serial_of(Unit(series, free[0].first))
+        assert serial is not None, "a member that holds goods has the list of their serial numbers"
+        return Pack(gtin, serial, lot)
+
+    def holding_of(self, unit: Unit) -> Held:
+        """Return this member's holding that contains a unit.
+
+        Raises:
+            TradeError: none does.
+        """
+        held = self.find(unit)
+        if held is None:
+            raise self._elsewhere(unit)
+        return held
+
+    def find(self, unit: Unit, *, arriving: bool = False, leaving: bool = False) -> Held | None:
+        """Return this member's holding that contains a unit, or None.
+
+        With ``arriving``, also search shipments to this member; with ``leaving``, those from this member.
+        """
+        state = self._ledger.state
+        for holding in reversed(self._book.holdings_with(unit.series)):
+            entry = HOLDINGS.get(state, holding)
+            if entry is None:
+                continue  # The call that creates it is still pending, or was refused.
+            runs = entry.runs_of(unit.series)
+            if not runs:
+                self._book.forget_place(unit.series, holding)
+            elif holds(runs, unit.number) and (key := self.key_of(state, entry, arriving=arriving, leaving=leaving)):
+                return Held(holding, entry, key)
+        return None
+
+    def _elsewhere(self, unit: Unit) -> TradeError:
+        dispensed, pack = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed, self._serials.serial_of(unit)
+        if dispensed is not None:
+            detail = f"pack {pack} was dispensed by transaction {dispensed.transaction.hex()}"
+            if self._book.is_own(dispensed.holder):
+                detail = f"{detail} of this member on {show_time_ms(dispensed.time_ms)}: was it scanned twice?"
+            return TradeError("product.already_dispensed", detail, "serial")
+        where = ARRIVING if self.find(unit, arriving=True) is not None else "is not here"
+        return TradeError("product.not_holder", f"pack {pack} {where}", "serial")
+
+    def container(self, sscc: str, *, arriving: bool = False, leaving: bool = False) -> Held:
+        """Return this member's container with a label.
+
+        With ``arriving``, also search shipments to this member; with ``leaving``, those from this member.
+
+        Raises:
+            TradeError: there is none.
+        """
+        found = self._labelled(sscc, arriving=arriving, leaving=leaving)
+        if not found:
+            is_arriving = not arriving and self._labelled(sscc, arriving=True)
+            where = ARRIVING if is_arriving else "is not here"
+            raise TradeError("product.not_holder", f"the container {sscc} {where}", "sscc")
+        # A label may be used again after its container was opened, and the old container may still hold some goods.
+        return max(found, key=lambda held: (held.entry.is_closed, held.entry.since_ms))
+
+    def closed_container(self, sscc: str) -> Held | None:
+        """Return this member's closed container with a label; None if there is none."""
+        closed = (held for held in self._labelled(sscc, arriving=False) if held.entry.is_closed)
+        return max(closed, key=lambda held: held.entry.since_ms, default=None)
+
+    def closed_around(self, entry: HoldingEntry) -> bytes | None:
+        """Return the innermost closed container around a holding; None if nothing around it is closed."""
+        while (around := entry.inside) is not None:
+            outer = HOLDINGS.get(self._ledger.state, around)
+            assert outer is not None, "a holding that contains another one exists"
+            if outer.is_closed:
+                return around
+            entry = outer
+        return None
+
+    def require_open(self, goods: Goods) -> None:
+        """Check that goods are not in a closed container, and that the containers among them are closed themselves.
+
+        Raises:
+            TradeError: this is not so, and the ledger would refuse to move them.
+        """
+        for holding in (*(part.holding for part in goods.parts), *goods.holdings):
+            entry = HOLDINGS.get(self._ledger.state, holding)
+            assert entry is not None, "a selected holding exists"
+            if holding in goods.holdings and not entry.is_closed:
+                detail = f"the container {self._book.label_of(holding)} is open: name the goods in it"
+                raise TradeError("product.open", detail, "containers")
+            around = holding if entry.is_closed and holding not in goods.holdings else self.closed_around(entry)
+            if around is not None:
+                label = self._book.label_of(around) or "around them"
+                raise TradeError("product.in_container", f"take them out of the container {label} first", "sscc")
+
+    def _labelled(self, sscc: str, *, arriving: bool, leaving: bool = False) -> list[Held]:
+        state, found = self._ledger.state, list[Held]()
+        for holding in self._book.labelled(sscc):
+            entry = HOLDINGS.get(state, holding)
+            if entry is None or not (entry.stock or entry.holdings):
+                continue
+            if key := self.key_of(state, entry, arriving=arriving, leaving=leaving):
+                found.append(Held(holding, entry, key))
+        return found
+
+    def key_of(
+        self, state: StateReader, entry: HoldingEntry, *, arriving: bool = False, leaving: bool = False
+    ) -> bytes | None:
+        """Return this member's key that holds a holding now; None if it has none.
+
+        For a shipment in transit: with ``arriving``, the key that will hold it; with ``leaving``, the key that held it.
+        """
+        while entry.inside is not None:
+            around = HOLDINGS.get(state, entry.inside)
+            assert around is not None, "a holding that contains another one exists"
+            entry = around
+        transfer = entry.on_its_way(self._ledger.head.header.time_ms)
+        if (transfer is None or leaving) and self._book.is_own(entry.holder):
+            return entry.holder
+        if transfer is None:
+            return None
+        return transfer.receiver if arriving and self._book.is_own(transfer.receiver) else None
+
+    def select(self, packs: Sequence[Pack], containers: Sequence[str]) -> Selection:
+        """Return packs and containers in the form that a call needs, with the keys that must sign it.
+
+        Raises:
+            TradeError: this member does not hold some of them, or more keys hold them than may sign one call.
+        """
+        parts = self.parts(packs)
+        boxes = [self.container(sscc) for sscc in dict.fromkeys(containers)]
+        keys = tuple(dict.fromkeys((*(key for _, key in parts), *(box.key for box in boxes))))
+        check_keys(keys)
+        return Selection(Goods(tuple(part for part, _ in parts), tuple(box.holding for box in boxes)), keys)
+
+    def parts(self, packs: Iterable[Pack]) -> list[tuple[Part, bytes]]:
+        """Group packs by holding and series, and return each group with the key that holds it.
+
+        Raises:
+            TradeError: this member does not hold one of the packs.
+        """
+        numbers: dict[tuple[bytes, bytes, bytes], list[int]] = defaultdict(list)
+        last: Held | None = None
+        for unit in map(self.unit, packs):
+            # Packs that are named together are usually in the same holding.
+            if last is None or not holds(last.entry.runs_of(unit.series), unit.number):
+                last = self.holding_of(unit)
+            numbers[last.holding, unit.series, last.key].append(unit.number)
+        return [(Part(holding, series, runs_of(found)), key) for (holding, series, key), found in numbers.items()]
+
+    def inside(self, holdings: Iterable[bytes]) -> Iterator[tuple[bytes, HoldingEntry]]:
+        """Yield holdings, and all holdings inside them."""
+        waiting = list(holdings)
+        while waiting:
+            holding = waiting.pop()
+            entry = HOLDINGS.get(self._ledger.state, holding)
+            if entry is not None:
+                yield holding, entry
+                waiting += entry.holdings
+
+
+def check_keys(keys: Sequence[bytes]) -> None:
+    """Check that the keys of some goods may sign one call.
+
+    Raises:
+        TradeError: there are too many.
+    """
+    if len(keys) > KEYS_MAX:
+        detail = f"these goods came in {len(keys)} deliveries, and at most {KEYS_MAX} may be mixed at a time"
+        raise TradeError("product.too_many_keys", detail)
+
+
+def goods_of(holding: bytes, runs: Mapping[bytes, Runs], holdings: tuple[bytes, ...]) -> Goods:
+    """Return units of a holding, by series, and holdings in it, in the form that a call needs."""
+    return Goods(tuple(Part(holding, series, each) for series, each in sorted(runs.items()) if each), holdings)
+
+
+def runs_by_series(units: Iterable[Unit]) -> dict[bytes, Runs]:
+    """Return the numbers of units as runs, by series."""
+    numbers: dict[bytes, list[int]] = defaultdict(list)
+    for unit in units:
+        numbers[unit.series].append(unit.number)
+    return {series: runs_of(each) for series, each in numbers.items()}
+
+
+def runs_of(numbers: Iterable[int]) -> Runs:
+    """Return numbers as runs, each number once."""
+    ordered = sorted(set(numbers))
+    runs: list[Run] = []
+    for number in ordered:
+        if runs and runs[-1].first + runs[-1].count == number:
+            runs[-1] = Run(runs[-1].first, runs[-1].count + 1)
+        else:
+            runs.append(Run(number, 1))
+    return tuple(runs)
+
+
+def in_calls(runs: Runs) -> Iterator[Runs]:
+    """Split runs into groups that fit into one call."""
+    return (runs[first : first + RUNS_MAX] for first in range(0, len(runs), RUNS_MAX))

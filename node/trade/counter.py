@@ -18,10 +18,20 @@ from node.custody.custodian import CommitFeed, Peers, PeerUnreachableError
 from node.custody.record_search import Listings, wait_until_noted
 from node.keys.did import encode_did
 from node.trade.acts import Mistakes
-from node.trade.book import SALT_BYTES, Book, Given, Handover
+from node.trade.book import (
+    SALT_BYTES,
+    Book,
+    Given,
+    Handover,
+    Pack,
+    Stock,
+    TradeError,
+    in_calls,
+    runs_by_series,
+    runs_of,
+)
 from node.trade.sending import Done, Sending, Settlement
 from node.trade.serials import Serials, Unit
-from node.trade.stock import Pack, Stock, TradeError, in_calls, runs_by_series, runs_of
 from node.views.product import show_verdict
 from node.views.rendering import show_time_ms
 from storage.ledger import Ledger

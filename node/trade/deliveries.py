@@ -13,8 +13,7 @@ import trio
 
 from node.contracts.entries import acts_for, present_name
 from node.custody.custodian import CommitFeed, Peers, PeerUnreachableError
-from node.trade.book import DELIVERY, Book, Delivery, Earlier, Outgoing
-from node.trade.stock import Stock, runs_of
+from node.trade.book import DELIVERY, Book, Delivery, Earlier, Outgoing, Stock, runs_of
 from storage.ledger import Ledger
 from storage.schema.block import Event
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode

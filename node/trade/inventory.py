@@ -7,11 +7,10 @@ from typing import Any
 
 from node.contracts.entries import acts_for
 from node.keys.did import encode_did
-from node.trade.book import Book, Price
+from node.trade.book import Book, Price, Stock
 from node.trade.counter import Implants
 from node.trade.deliveries import REPORT, Deliveries
 from node.trade.serials import Serials, Unit
-from node.trade.stock import Stock
 from node.views.product import show_quarantine
 from node.views.rendering import show_id, show_time_ms, show_time_s
 from storage.ledger import Ledger

@@ -24,8 +24,7 @@ from node.custody.custodian import (
     why_refused,
 )
 from node.execution.includable import Submit
-from node.trade.book import Book
-from node.trade.stock import TradeError
+from node.trade.book import Book, TradeError
 from storage.ledger import Ledger
 from storage.schema.codec import Bytes64, DecodeError, Form, Value, encode
 from storage.schema.product import SendBack

@@ -13,7 +13,7 @@ import pytest
 from node.own_log.lines import LIST, PROGRAM
 from node.own_log.officer import kind_of
 from node.own_log.officer_rules import place_of
-from node.own_log.patient_logs import NamePolicy
+from node.own_log.seals import NamePolicy
 from tests.cli.conftest import enrol
 from tests.cli.test_one_list import LOOKS, link, log, seal
 from tests.support.operated_nodes import Operated, operated

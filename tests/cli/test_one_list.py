@@ -21,7 +21,7 @@ from cli.client import Node
 from node.custody.patient_names import Cause
 from node.keys.did import encode_did
 from node.own_log.lines import LINE_PROOF, LIST, PROGRAM, Access, Line, pass_message
-from node.own_log.patient_logs import NamePolicy
+from node.own_log.seals import NamePolicy
 from storage.schema.codec import encode
 from storage.schema.own_log import SealLog
 from storage.schema.signatures import sign

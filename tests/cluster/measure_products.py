@@ -20,7 +20,7 @@ from typing import Any
 from cli.client import Json
 from cli.errors import CliError
 from node.epcis.document import read_event
-from node.epcis.event_id import event_id
+from node.epcis.model import event_id
 from node.epcis.store import EventStore, NewEvent
 from storage.schema.product import SERIES_UNITS_MAX
 from tests.support.captures import ITEM, MADE

@@ -32,10 +32,9 @@ from node.custody.vault import DataKeys, Folder, Vault
 from node.epcis.capture import Capture
 from node.execution.includable import AdmissionError, admit, check_denials, check_payer
 from node.mail.mailer import Mailer, MailStore
-from node.mail.smtp import MailServer
+from node.mail.messages import MailServer
 from node.metrics import Metrics
-from node.own_log.patient_logs import NamePolicy, PatientLogs
-from node.own_log.seals import OwnLog, Sealer
+from node.own_log.seals import NamePolicy, OwnLog, PatientLogs, Sealer
 from node.replication.chain import Chain
 from node.trade.house import Handler, House
 from node.views.treatment import treats

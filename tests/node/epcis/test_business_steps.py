@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from node.keys.did import encode_did
-from node.trade.stock import Pack
+from node.trade.book import Pack
 from tests.support.captures import CASE, SOUTH, Partners, made, packed, units
 from tests.support.partners import object_event
 from tests.support.small_ledger import Actor

@@ -8,7 +8,7 @@ import pytest
 from node.epcis.document import read_document
 from node.epcis.store import read_query
 from node.keys.did import encode_did
-from node.trade.stock import Pack
+from node.trade.book import Pack
 from tests.support.captures import CASE, PALLET, SOUTH, Partners, made, packed, units
 from tests.support.partners import GS1_DOCUMENTS, document, object_event, xml_document
 from tests.support.small_ledger import Actor

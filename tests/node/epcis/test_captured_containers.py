@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from node.keys.did import encode_did
-from node.trade.stock import Pack
+from node.trade.book import Pack
 from tests.support.captures import CASE, PALLET, SOUTH, Partners, made, packed, units
 from tests.support.partners import object_event
 from tests.support.small_ledger import Actor

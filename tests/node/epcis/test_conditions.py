@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from node.epcis.meaning import named
+from node.epcis.comparison import named
 from node.keys.did import encode_did
-from node.trade.stock import Pack
+from node.trade.book import Pack
 from storage.schema.codec import parse_typed_id
 from storage.schema.members import AssignPrefix
 from storage.schema.product import lot_id

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from node.epcis.document import read_document
-from node.epcis.event_id import event_id
+from node.epcis.model import event_id
 from tests.support.partners import GS1_DOCUMENTS, document, object_event
 
 REFERENCE = json.loads((Path(__file__).parent / "gs1_event_ids.json").read_text())

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from node.epcis.document import EpcisError, read_document, read_event
-from node.epcis.event_id import event_id, plain_id
+from node.epcis.model import event_id, plain_id
 from node.epcis.store import EventStore, NewEvent
 from node.trade.files import FileDamagedError
 from storage.schema.product import lot_id

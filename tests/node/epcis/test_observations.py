@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from node.epcis.store import read_query
-from node.trade.stock import Pack
+from node.trade.book import Pack
 from tests.support.captures import PALLET, SOUTH, Partners, made, packed, units
 from tests.support.partners import object_event
 from tests.support.supply import GTIN

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from node.trade.acts import Agreement
-from node.trade.stock import Pack
+from node.trade.book import Pack
 from tests.support.captures import CASE, MADE, PALLET, SOUTH, Partners, made, packed, units
 from tests.support.partners import object_event
 from tests.support.story import DAY_S

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from node.epcis.document import XML_DEPTH_MAX, EpcisError, read_document, read_event
-from node.epcis.event_id import event_id
+from node.epcis.model import event_id
 from tests.support.partners import GS1_DOCUMENTS, document, object_event, xml_document
 
 PACK = "urn:epc:id:sgtin:9506000.013435.1"

@@ -13,7 +13,7 @@ from node.config import MailSettings
 from node.keys.did import encode_did
 from node.mail import mailer
 from node.mail.mailer import MailStore
-from node.mail.smtp import MailError
+from node.mail.messages import MailError
 from node.metrics import Metrics
 from storage.schema.access import RequestAccess, RequestReads, ServeAccess, ServeReads
 from storage.schema.consent import AskForConsent, Provision

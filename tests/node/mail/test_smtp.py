@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from node.config import ConfigError, Home, MailSettings, parse_config
-from node.mail.smtp import MailError, MailServer, Message, parse_address, readable_address
+from node.mail.messages import MailError, MailServer, Message, parse_address, readable_address
 from tests.support.smtp_server import SmtpServer
 from tests.support.tls_front import make_certificate
 

@@ -10,9 +10,9 @@ import pytest
 import trio
 import trio.testing
 
+from node.trade.book import TradeError
 from node.trade.house import House
 from node.trade.sending import Done
-from node.trade.stock import TradeError
 from tests.support.supply import GTIN, LOT
 from tests.support.traders import OTHER_SSCC, SSCC, Traders, packs
 

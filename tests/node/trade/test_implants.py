@@ -8,8 +8,8 @@ import pytest
 
 from node.keys.did import encode_did
 from node.trade import counter
+from node.trade.book import Pack, TradeError
 from node.trade.counter import IMPLANTS_SERVICE, OPENINGS
-from node.trade.stock import Pack, TradeError
 from node.views.trail import audit
 from storage.schema.codec import encode
 from tests.support.provisions import provision

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from node.trade.stock import TradeError
+from node.trade.book import TradeError
 from storage.schema.product import lot_id
 from tests.support.supply import GTIN, LOT
 from tests.support.traders import Traders, packs

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
+from node.trade.book import Pack, TradeError
 from node.trade.house import House
-from node.trade.stock import Pack, TradeError
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
 from tests.support.supply import GTIN, LOT

@@ -7,7 +7,7 @@ import pytest
 
 from node.custody import custodian
 from node.execution.includable import Rejection
-from node.trade.stock import TradeError
+from node.trade.book import TradeError
 from storage.schema.product import lot_id
 from storage.schema.product_state import LOTS
 from tests.support.served import until

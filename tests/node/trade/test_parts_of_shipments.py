@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 
 from node.trade.acts import Agreement
+from node.trade.book import TradeError
 from node.trade.house import House
 from node.trade.sending import Done
-from node.trade.stock import TradeError
 from tests.support.served import until
 from tests.support.story import DAY_S
 from tests.support.traders import SSCC, Traders, packs

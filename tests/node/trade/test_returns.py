@@ -4,7 +4,7 @@ import pytest
 
 from node.keys.did import encode_did
 from node.trade.acts import Agreement
-from node.trade.stock import TradeError
+from node.trade.book import TradeError
 from storage.schema.product import lot_id
 from tests.support.served import operating, services_of, until
 from tests.support.small_ledger import Actor

@@ -5,8 +5,8 @@ import pytest
 
 from node.keys.did import encode_did
 from node.trade.acts import Agreement
+from node.trade.book import Pack, TradeError
 from node.trade.house import House
-from node.trade.stock import Pack, TradeError
 from storage.schema.product import lot_id
 from storage.schema.product_state import SERIES, verify_product_proof
 from tests.support.served import until
