@@ -231,7 +231,7 @@ def _parcels(resources: Sequence["Resource"], count_max: Callable[[], int]) -> I
 
 
 def _stated(resource: "Resource", records: dict[str, str], answer: str | None) -> dict[str, Any]:
-    """Describe a resource as ``node.api.stated_records`` requires. ``records`` are those of earlier entries."""
+    """Describe a resource as ``node.api.record`` requires. ``records`` are those of earlier entries."""
     filed = resource.filed
     stated = {"content": resource.content, "category": ",".join(filed.categories), "sensitivity": filed.labels}
     stated |= {"date": filed.days or "", "guessed": filed.guessed_labels, "url": resource.url}

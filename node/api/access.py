@@ -25,10 +25,9 @@ from node.api.replies import (
     reply,
     typed,
 )
-from node.api.rights import asker, not_yours
+from node.api.rights import asker, not_yours, viewer_of
 from node.api.services import Services
 from node.api.trail import After, AskedPeriod, named, take_turns
-from node.api.viewers import viewer_of
 from node.contracts.entries import CUSTODIANS, RECORDS, present_name
 from node.custody.access import CustodianUnreachableError, WithheldError
 from node.custody.custodian import Chunk, OpenedRead, ReleasedKeys

@@ -8,8 +8,8 @@ import msgspec
 from fastapi import APIRouter, Path, Query, Request
 from starlette.responses import Response
 
-from node.api.filing import custody_problems
 from node.api.problems import ProblemError, hint_of, not_found, words_of
+from node.api.record import custody_problems
 from node.api.replies import (
     MSGPACK,
     Before,
@@ -28,10 +28,10 @@ from node.api.replies import (
     typed,
     words_in,
 )
+from node.api.rights import seen
 from node.api.services import Services
 from node.api.study import check_with_sealed_rule
 from node.api.trail import named
-from node.api.viewers import seen
 from node.contracts.entries import CONSENTS, RECORDS
 from node.contracts.rule import ContractError
 from node.custody.access import WAITS, why_waits

@@ -9,9 +9,9 @@ from starlette.responses import Response
 
 from node.api.problems import ProblemError, hint_of, not_found
 from node.api.replies import BeforeNumber, QueryDid, ShortLimit, TypedId, person, reply, typed, words_in
+from node.api.rights import seen
 from node.api.services import Services
 from node.api.trail import named
-from node.api.viewers import seen
 from node.contracts.emergency import CASE_COUNTS, CASES, CaseEntry, load_case_place, permits
 from node.contracts.entries import MEMBERS, PEOPLE
 from node.contracts.signers import load_speaker

@@ -22,9 +22,8 @@ from node.api.replies import (
     reply,
     while_listening,
 )
-from node.api.rights import THINGS, exists, sees
+from node.api.rights import THINGS, exists, has_transaction, may_resolve, sees, viewer_of
 from node.api.services import Services
-from node.api.viewers import has_transaction, may_resolve, viewer_of
 from node.contracts.own_log import SEALS
 from node.contracts.protocol import version_at
 from node.custody.held_records import Findings

@@ -15,9 +15,9 @@ from starlette.responses import Response
 from node.api.people import links_of
 from node.api.problems import ProblemError, not_found
 from node.api.replies import MSGPACK, PathDid, PatientDid, person, read_body, reply
+from node.api.rights import viewer_of
 from node.api.services import Services
 from node.api.trail import AskedPeriod, named, take_turns
-from node.api.viewers import viewer_of
 from node.config import LogSource
 from node.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, former_hospitals, present_name
 from node.custody.threads import in_thread

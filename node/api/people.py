@@ -24,9 +24,8 @@ from node.api.replies import (
     person,
     reply,
 )
-from node.api.rights import StaffNames, is_close
+from node.api.rights import StaffNames, is_close, viewer_of
 from node.api.services import Services
-from node.api.viewers import viewer_of
 from node.contracts.entries import MEMBERS, PEOPLE, Person, Practitioner, acts_for
 from node.contracts.signers import load_speaker
 from node.custody import patient_names

@@ -2,20 +2,26 @@
 
 import logging
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import aclosing, contextmanager
+from dataclasses import replace
+from datetime import date
 from functools import partial
+from itertools import islice
 from operator import itemgetter
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 import trio
 from fastapi import APIRouter, Query, Request
+from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from node.api.people import links_of
-from node.api.problems import ProblemError, hint_of, not_found
+from node.api.problems import RETRY_AFTER_S, ProblemError, hint_of, not_found
 from node.api.replies import (
     MSGPACK,
+    OCTETS,
     BeforeNumber,
     Limit,
     PatientDid,
@@ -34,22 +40,39 @@ from node.api.services import Services, mark_own
 from node.api.trail import named, take_turns
 from node.contracts.entries import MEMBERS, PEOPLE, RECORDS, Patient, present_name
 from node.contracts.people import LINKS_MAX
+from node.contracts.policy import UNDATED, show_day
+from node.contracts.record_state import load_versions
 from node.custody.access import ReleaseError
+from node.custody.classification import Reviewed
 from node.custody.copies import CopyError
 from node.custody.custodian import FOUND_MAX, SearchRequest
-from node.custody.encryption import Words, find_words
+from node.custody.deposits import About, DepositError
+from node.custody.encryption import BlobError, SealError, Words, find_words
+from node.custody.filing import Entry, Filed, Filing, Wishes, note_loosening
+from node.custody.filing_plan import Delivery, DeliveryError, FilingError, Obstacle, pair_file
+from node.custody.labels import LabelError, LabelKeyError
+from node.custody.mixups import Mixup, MixupReview
+from node.custody.record_identity import How, Pairing
 from node.custody.threads import in_thread
+from node.custody.vault import VaultError, VaultUnreachableError
+from node.fhir.elements import FhirError
+from node.fhir.facts import NO_FACTS, Facts
+from node.fhir.people import numbers_named
 from node.fhir.search import FILED_BY
-from node.keys.did import parse_did
+from node.fhir.topics import GENETICS
+from node.keys.did import encode_did, parse_did
 from node.views.record import list_corrections, list_erasures, show_correction, show_erasure, show_record
-from node.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX, Shown, chain
+from node.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX, Shown, chain, show_id
 from node.views.trail import audit, show_removal
 from storage.database import HistoryError
 from storage.schema.codec import Bytes32, Bytes64
-from storage.schema.record import forget_preimage
+from storage.schema.codes import CATEGORIES, RETENTION_BASES, SENSITIVITIES, category_of
+from storage.schema.record import REGISTERED_MAX, forget_preimage
 from storage.schema.signatures import SignatureError, verify_signature
 from storage.schema.things import Thing
 from storage.schema.transaction import decode_transaction
+
+# --- JOIN record ------------------------------------------------------------------------------------------------------
 
 log = logging.getLogger("caretrace.custody")
 
@@ -415,3 +438,524 @@ def _show_reader(line: dict[str, Any]) -> dict[str, Any]:
         "hospital": line["hospital"],
         "ask": line["ask"],
     }
+
+
+# --- JOIN filing ------------------------------------------------------------------------------------------------------
+# The routes that file records in this member's vault, and that correct how they were filed.
+
+# --- JOIN stated_records ----------------------------------------------------------------------------------------------
+# The body of a request that adds several records of one patient. Clients import this file, so it has no I/O.
+
+BODY_BYTES_MAX = 16 << 20
+PAIRINGS = "/v1/record-pairings"
+PAIRINGS_BYTES_MAX = 64 << 20
+
+Labels = Annotated[tuple[str, ...], msgspec.Meta(max_length=64)]
+
+
+class StatedRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """One content, and its sender's statements about it. ``POST /v1/records`` explains them.
+
+    Attributes:
+        name: the name that later contents in the list use for it. The node replaces it by the record's id, and does not
+            store it. ``source``, in contrast, may be an identifier that several records share.
+        pairing: the answer of ``POST /v1/record-pairings`` for it, if its file takes several requests.
+        links: the records of earlier requests, by the names that its references use for them.
+    """
+
+    content: bytes
+    category: Annotated[str, msgspec.Meta(max_length=256)]
+    sensitivity: Labels = ()
+    date: str = ""
+    source: Annotated[str, msgspec.Meta(max_length=4096)] = ""
+    unless_named: bool = False
+    guessed: Labels = ()
+    name: Annotated[str, msgspec.Meta(max_length=256)] = ""
+    url: Annotated[str, msgspec.Meta(max_length=4096)] = ""
+    put: Literal["", "id", "identifier"] = ""
+    target: Annotated[str, msgspec.Meta(max_length=4096)] = ""
+    record: Annotated[str, msgspec.Meta(max_length=64)] = ""
+    new: bool = False
+    if_version: Annotated[int, msgspec.Meta(ge=0)] = 0
+    pairing: Pairing | None = None
+    links: dict[str, str] = {}
+
+
+StatedRecords = Annotated[list[StatedRecord], msgspec.Meta(min_length=1, max_length=REGISTERED_MAX)]
+
+
+# --- JOIN filing ------------------------------------------------------------------------------------------------------
+
+T = TypeVar("T")
+
+
+# --- Adding records ---------------------------------------------------------------------------------------------------
+
+DEPOSITS_MAX = 8
+IMPORT = "import"
+"""The system of everything that the operator sends, unless the request names another."""
+
+Amends = Annotated[str, Query(max_length=64, description="the record (r-…) that this one corrects")]
+Codes = Annotated[str, Query(max_length=256, description="a category, or several with commas")]
+Day = Annotated[
+    str, Query(alias="date", max_length=21, description="clinical day, YYYY-MM-DD, or the first and the last, with /")
+]
+Guessed = Annotated[tuple[str, ...], Query(max_length=16, description="categories and sensitivities that are guesses")]
+NotAbout = Annotated[
+    tuple[str, ...],
+    Query(max_length=16, description="sensitivities, or genetics, that were guessed wrongly of the corrected record"),
+]
+Once = Annotated[bool, Query(description="only if no record of the patient here has this content")]
+Source = Annotated[str, Query(max_length=4096, description="what other entries of the same file call it")]
+UnlessNamed = Annotated[bool, Query(description="only if no record of the patient is called source")]
+Several = Annotated[bool, Query(description="the body is an array of contents")]
+Sensitivities = Annotated[tuple[str, ...], Query(max_length=16, description="HL7 sensitivity codes")]
+Url = Annotated[str, Query(max_length=4096, description="its fullUrl")]
+Put = Annotated[Literal["", "id", "identifier"], Query(description="it updates the record with its id, or with target")]
+Target = Annotated[str, Query(max_length=4096, description="the identifier that an update names, as SYSTEM|VALUE")]
+Chosen = Annotated[str, Query(max_length=64, description="the record (r-…) that it is a version of")]
+New = Annotated[bool, Query(description="it is a new record, although it resembles another")]
+IfVersion = Annotated[int, Query(ge=0, le=1 << 32, description="only if its record has this many versions")]
+System = Annotated[str, Query(max_length=128, description="the system that it comes from; programs cannot choose")]
+GoOn = Annotated[bool, Query(description="with several: store the others if some are unclear or erased")]
+DryRun = Annotated[bool, Query(description="with several: decide, and store nothing")]
+Again = Annotated[tuple[str, ...], Query(max_length=64, description="erased records (r-…) that must be added again")]
+Basis = Annotated[str, Query(max_length=32, description="the law that requires again")]
+By = Annotated[str, Query(max_length=128, description="the person who decides this, for the hospital's own log")]
+NamedBy = Annotated[
+    tuple[str, ...], Query(max_length=64, description="the hospital's numbers by which the sender knows the patient")
+]
+
+
+class NewRecords:
+    """The routes that add records."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._deposits = trio.CapacityLimiter(DEPOSITS_MAX)
+        self._filing = Filing(services.filing)
+        self.router = APIRouter(tags=["records"])
+        add = self.router.add_api_route
+        add("/v1/records", self.add, methods=["POST"], status_code=202, openapi_extra=body_of(OCTETS))
+        add(PAIRINGS, self.pair, methods=["POST"], openapi_extra=body_of(MSGPACK))
+
+    async def add(
+        self,
+        request: Request,
+        patient: PatientDid = "",
+        category: Codes = "",
+        sensitivity: Sensitivities = (),
+        day: Day = "",
+        amends: Amends = "",
+        once: Once = False,
+        source: Source = "",
+        unless_named: UnlessNamed = False,
+        guessed: Guessed = (),
+        not_about: NotAbout = (),
+        several: Several = False,
+        url: Url = "",
+        put: Put = "",
+        target: Target = "",
+        record: Chosen = "",
+        new: New = False,
+        if_version: IfVersion = 0,
+        system: System = "",
+        go_on: GoOn = False,
+        dry_run: DryRun = False,
+        again: Again = (),
+        basis: Basis = "",
+        by: By = "",
+        number: NamedBy = (),
+    ) -> Response:
+        """Store the body in this member's vault, and register it as a record of the patient.
+
+        With ``amends``, it corrects that record, and keeps its patient, labels, categories and days. With ``once``, the
+        node compares it with the patient's records. ``answer`` then says what it is: ``different``, ``corrected``,
+        ``withdrawn``, ``moved``, ``same`` or ``older``. If nothing was stored, there is no ``transaction``. If it is
+        unclear or erased, the node answers 409. ``unless_named`` stores nothing if a record has the name ``source``.
+        Without ``once``, it is a new record that is as strict as those with the same content; 409 if they are erased.
+
+        With ``several``, the body is a MessagePack array of up to 50 contents of the patient, of at most 16 MiB. Each
+        is a map (``node.api.record``), and is added as with ``once``. From protocol version 2 on, one
+        transaction registers all new ones, or none.
+        """
+        system, wishes = _system(request, system), self._wishes(request, Wishes(go_on, dry_run, again, basis, by))
+        if several:
+            stated: list[StatedRecord] = await _read_msgpack(request, StatedRecords, BODY_BYTES_MAX)
+            entries = [_entry(each, self._stated(patient, each), system) for each in stated]
+            with custody_problems():
+                async with self._deposits:
+                    made = await self._filing.deliver(entries, wishes)
+            await self._filing.note_delivery(made, () if dry_run else number)
+            return _filed_together_reply(made)
+        if dry_run or go_on:
+            raise ProblemError(400, "request.invalid", "dry_run and go_on require several", field="several")
+        about = replace(self._about(patient, category, sensitivity, _read_days(day), amends), guessed=guessed)
+        about = _loosened(request, about, not_about) if amends else about
+        said = StatedRecord(content=b"", category="", source=source, unless_named=unless_named, url=url, put=put)
+        said = msgspec.structs.replace(said, target=target, record=record, new=new, if_version=if_version)
+        once = once or unless_named or bool(put or record or if_version)
+        filed = await self._take(request, _entry(said, about, system), wishes, once=once)
+        await self._filing.note_delivery([filed], number)
+        note_loosening(by, amends, about.not_about, about.overrides)
+        return _filed_reply(filed)
+
+    async def pair(self, request: Request, patient: PatientDid, system: System = "") -> Response:
+        """Compare a whole file with the patient's records, before it is sent in several requests. This stores nothing.
+
+        The body is a MessagePack array with the facts of each resource (``node.fhir.facts``). The answer has the
+        ``pairing`` for each of them.
+        """
+        file, system = await _read_msgpack(request, list[Facts], PAIRINGS_BYTES_MAX), _system(request, system)
+        file = [
+            msgspec.structs.replace(each, address=msgspec.structs.replace(each.address, system=system)) for each in file
+        ]
+        return reply({"pairings": await in_thread(pair_file, self._services.known, person(patient, "patient"), file)})
+
+    async def _take(self, request: Request, entry: Entry, wishes: Wishes, *, once: bool) -> Filed:
+        try:
+            with custody_problems():
+                async with self._deposits, aclosing(request.stream()) as stream:
+                    return await self._filing.take(stream, entry, wishes, once=once)
+        except ClientDisconnect:
+            raise ProblemError(
+                400, "http.body_cut_short", "the client disconnected before it had sent the whole body"
+            ) from None
+
+    def _wishes(self, request: Request, wishes: Wishes) -> Wishes:
+        if not wishes.again:
+            return wishes
+        _require_person(request, "again")
+        if not wishes.by or wishes.basis not in RETENTION_BASES:
+            detail = f"again requires by, and a basis: {', '.join(RETENTION_BASES)}"
+            raise ProblemError(400, "request.invalid", detail, field="basis" if wishes.by else "by")
+        return wishes._replace(
+            again=tuple(self._services.known.first_of(typed(Thing.RECORD, each, "again")) for each in wishes.again)
+        )
+
+    def _stated(self, patient: str, stated: StatedRecord) -> About:
+        about = self._about(patient, stated.category, stated.sensitivity, _read_days(stated.date), "")
+        return replace(about, guessed=stated.guessed)
+
+    def _about(self, patient: str, category: str, labels: tuple[str, ...], days: tuple[int, int], amends: str) -> About:
+        raw = typed(Thing.RECORD, amends, "amends") if amends else None
+        before = None if raw is None else RECORDS.get(self._services.ledger.state, raw)
+        if raw is not None and before is None:
+            raise not_found("record", "record.not_found")
+        names = tuple(category_of(code) for code in category.split(",")) if category or before is None else ()
+        known = tuple(name for name in names if name is not None)
+        if len(known) != len(names):
+            detail = f"one of {', '.join(CATEGORIES)}, or a code of one"
+            raise ProblemError(400, "category.unknown", detail, field="category")
+        did = person(patient, "patient") if before is None else before.patient
+        return About(patient=did, categories=known, sensitivities=labels, days=days, amends=raw)
+
+
+def _entry(stated: StatedRecord, about: About, system: str) -> Entry:
+    if stated.record:
+        typed(Thing.RECORD, stated.record, "record")
+    if (stated.put == "identifier") != bool(stated.target):
+        raise ProblemError(400, "request.invalid", "put=identifier and target require each other", field="target")
+    how = How(put=stated.put, target=stated.target, record=stated.record, is_new=stated.new)
+    delivery = Delivery(
+        content=stated.content,
+        resource=None,
+        facts=NO_FACTS,
+        about=about,
+        how=how,
+        pairing=stated.pairing,
+        source=stated.source,
+        name=stated.name,
+        unless_named=stated.unless_named,
+        if_version=stated.if_version,
+        links=stated.links,
+    )
+    return Entry(delivery, system, stated.url)
+
+
+def _system(request: Request, stated: str) -> str:
+    """Return the system that a request comes from. For a program with a token, that is its client id."""
+    login = request.scope.get("login")
+    return str(login.client) if login else stated or IMPORT
+
+
+def _loosened(request: Request, about: About, not_about: tuple[str, ...]) -> About:
+    """Let a person's correction remove labels, and replace categories and days. A program can only add to them."""
+    _require_topics(not_about)
+    if not_about:
+        _require_person(request, "not_about")
+    stated = {"category": about.categories, "date": about.days != UNDATED}
+    overrides = () if "login" in request.scope else tuple(name for name, value in stated.items() if value)
+    return replace(about, not_about=not_about, overrides=overrides)
+
+
+def _require_person(request: Request, field: str) -> None:
+    """Refuse a program that wants to make a record less strict.
+
+    Raises:
+        ProblemError: the request came with an access token.
+    """
+    if "login" in request.scope:
+        detail = f"programs may not use {field}; a person has to decide this at the node"
+        raise ProblemError(403, "http.operator_only", detail, field=field)
+
+
+async def _read_msgpack(request: Request, kind: type[T], bytes_max: int) -> T:
+    body = bytearray()
+    async with aclosing(request.stream()) as stream:
+        async for part in stream:
+            body += part
+            if len(body) > bytes_max:
+                raise ProblemError(413, "http.body_too_large", f"this body has at most {bytes_max} bytes")
+    try:
+        return msgspec.msgpack.decode(body, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise ProblemError(400, "bytes.malformed", str(error), hint=hint_of("bytes.malformed")) from None
+
+
+def _require_topics(names: Sequence[str]) -> None:
+    """Check that a record's text can suggest these topics.
+
+    Raises:
+        ProblemError: the topic does not exist; the message lists all topics.
+    """
+    if not {*SENSITIVITIES, GENETICS} >= {*names}:
+        detail = f"one of {GENETICS}, {', '.join(SENSITIVITIES)}"
+        raise ProblemError(400, "sensitivity.unknown", detail, field="not_about")
+
+
+def _read_days(text: str) -> tuple[int, int]:
+    if not text:
+        return UNDATED
+    try:
+        days = [date.fromisoformat(day) for day in text.split("/")]
+    except ValueError:
+        raise ProblemError(400, "request.invalid", "this is not a date of the form YYYY-MM-DD", field="date") from None
+    if len(days) > 2 or days != sorted(days):
+        raise ProblemError(400, "request.invalid", "give one day, or the first and the last", field="date")
+    first, last = (day.year * 10_000 + day.month * 100 + day.day for day in (days[0], days[-1]))
+    return first, last
+
+
+# --- Answers and refusals ---------------------------------------------------------------------------------------------
+
+UNDECIDED_AGAIN_S = 30
+_DELIVERY_STATUSES = {"record.not_found": 404, "record.outdated": 412, "tx.not_committed": 504}
+_OBSTACLES = {
+    Obstacle.INVALID: (400, None),
+    Obstacle.UNKNOWN: (404, None),
+    Obstacle.CONFLICT: (409, None),
+    Obstacle.AMBIGUOUS: (412, None),
+    Obstacle.TOO_LARGE: (413, None),
+    Obstacle.BUSY: (429, RETRY_AFTER_S),
+    Obstacle.TIMED_OUT: (504, UNDECIDED_AGAIN_S),
+}
+"""The status of each obstacle, and after how many seconds the client may try again."""
+
+
+def _filed_reply(filed: Filed) -> Response:
+    """Answer with the record's id, the record that it corrects, and its transaction, unless it existed before."""
+    shown = _show_filed(filed)
+    return reply(shown, 202 if "transaction" in shown else 200)
+
+
+def _filed_together_reply(filed: Sequence[Filed]) -> Response:
+    """Answer the same for several contents, in their order."""
+    shown = [_show_filed(each) for each in filed]
+    return reply({"records": shown}, 202 if any("transaction" in each for each in shown) else 200)
+
+
+def _show_filed(filed: Filed) -> dict[str, Any]:
+    shown: dict[str, Any] = {"answer": filed.answer, "why": filed.why, "guesses": filed.guesses}
+    if made := filed.deposited:
+        shown |= {"record": show_id("record", made.record), "bytes": made.size_bytes}
+        shown |= {"first": filed.first, "version": filed.version, "inherited": filed.inherited}
+        shown |= {"transaction": made.transaction.hex()} if made.transaction else {}
+    more = {"amends": filed.amends and show_id("record", filed.amends), "moved_from": filed.moved_from}
+    return shown | {name: value for name, value in (more | {"candidates": filed.candidates}).items() if value}
+
+
+async def answer_filing_error(request: Request, error: Exception) -> Response:
+    """Answer that records are not filed."""
+    assert isinstance(error, FilingError)
+    status, again_s = _OBSTACLES[error.obstacle]
+    problem = ProblemError(
+        status, error.code, str(error), field=error.field, hint=error.hint, retry_after_s=again_s, facts=error.facts
+    )
+    return problem.response(request.url.path)
+
+
+@contextmanager
+def custody_problems() -> Iterator[None]:
+    """Convert the errors of custody into HTTP problems.
+
+    Raises:
+        ProblemError: the record is refused.
+    """
+    try:
+        yield
+    except FhirError as error:
+        raise ProblemError(400, error.code, str(error), field=error.field) from None
+    except DeliveryError as error:
+        again_s = UNDECIDED_AGAIN_S if error.code == "tx.not_committed" else None
+        facts = {"entry": error.place}
+        raise ProblemError(
+            _DELIVERY_STATUSES[error.code], error.code, str(error), retry_after_s=again_s, facts=facts
+        ) from None
+    except DepositError as error:
+        raise ProblemError(400, error.code, str(error), hint=hint_of(error.code)) from None
+    except LabelError as error:
+        raise ProblemError(400, error.code, str(error), field="sensitivity") from None
+    except LabelKeyError as error:
+        raise _label_problem(error) from None
+
+
+def _label_problem(error: LabelKeyError) -> ProblemError:
+    status = {"labels.not_permitted": 403, "labels.unreachable": 503}.get(error.code, 409)
+    retry_after_s = RETRY_AFTER_S if status == 503 else None
+    return ProblemError(status, error.code, str(error), hint=hint_of(error.code), retry_after_s=retry_after_s)
+
+
+# --- Misfiled records -------------------------------------------------------------------------------------------------
+# Their filing does not match their content. The operator lists them, and corrects them one by one.
+
+PAGE_RECORDS = 500
+PAGE_S = 2.0
+"""Time after which a page ends, wherever it is."""
+
+After = Annotated[str, Query(max_length=64, description="the next of the page before")]
+Unstated = Annotated[
+    tuple[str, ...], Query(max_length=32, description="a category that nobody stated, which is not kept")
+]
+
+
+class Misfiled:
+    """The routes for a hospital's review of its filed records."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._services = services
+        self._filing = Filing(services.filing)
+        self.router = APIRouter(tags=["records"])
+        self.router.add_api_route("/v1/misfiled-records", self.list_records, methods=["GET"])
+        self.router.add_api_route("/v1/records/{record}/refile", self.refile, methods=["POST"], status_code=202)
+
+    async def list_records(self, after: After = "", unstated: Unstated = ()) -> Response:
+        """The next records of this member with a wrong filing, entered in error, or about another patient."""
+        _require_categories(unstated)
+        raw = typed(Thing.RECORD, after, "after") if after else None
+        records = await in_thread(lambda: list(islice(self._services.held.after(raw), PAGE_RECORDS)))
+        found, unreadable, checked, end_s = [], [], 0, trio.current_time() + PAGE_S
+        for record in records:
+            checked += 1
+            try:
+                found += await self._found(record, unstated)
+            except VaultUnreachableError:
+                raise
+            except (BlobError, SealError, VaultError, FhirError) as error:
+                unreadable.append({"record": show_id("record", record), "code": error.code, "why": str(error)})
+            if trio.current_time() > end_s:
+                break
+        is_last = checked == len(records) < PAGE_RECORDS
+        following = None if is_last else show_id("record", records[checked - 1])
+        entries = (RECORDS.get(self._services.ledger.state, each) for each in records[:checked])
+        patients = sorted({encode_did(each.patient) for each in entries if each})
+        page = {"checked": checked, "records": found, "unreadable": unreadable, "patients": patients}
+        return reply(page | {"next": following})
+
+    async def refile(
+        self, record: RecordId, unstated: Unstated = (), not_about: NotAbout = (), by: By = ""
+    ) -> Response:
+        """Replace a record by one with the same content and the right filing; does nothing if it is already right."""
+        _require_categories(unstated)
+        _require_topics(not_about)
+        raw = typed(Thing.RECORD, record, "record")
+        if RECORDS.get(self._services.ledger.state, raw) is None:
+            raise not_found("record", "record.not_found")
+        with custody_problems():
+            return _filed_reply(await self._filing.refile(raw, unstated, not_about, by))
+
+    async def _found(self, record: bytes, unstated: tuple[str, ...]) -> list[dict[str, Any]]:
+        """Return what is wrong with a record; None if nothing is."""
+        reviewed = await in_thread(self._services.misfiled.review, record, unstated)
+        if reviewed is None:
+            return []
+        numbers = numbers_named(reviewed.resource)
+        is_anothers = await self._services.patient_numbers.compare(reviewed.entry.patient, numbers) == "another"
+        if not (reviewed.wrong or reviewed.is_withdrawn or is_anothers):
+            return []
+        versions = load_versions(self._services.ledger.state, record)
+        corrections = {record: versions[-2]} if len(versions) > 1 else {}
+        if not reviewed.wrong and await self._services.known.withdrawals(corrections):
+            return []  # It withdraws its record, so nothing is left to do.
+        return [
+            _show_misfiled(record, reviewed)
+            | {"entered_in_error": reviewed.is_withdrawn, "another_patient": is_anothers}
+        ]
+
+
+def _show_misfiled(record: bytes, reviewed: Reviewed) -> dict[str, Any]:
+    stored, right = reviewed.stored, reviewed.right
+    return {
+        "record": show_id("record", record),
+        "patient": encode_did(reviewed.entry.patient),
+        "type": str(reviewed.resource["resourceType"]),
+        "wrong": reviewed.wrong,
+        "filed": {"categories": stored.categories, "date": _show_days(stored.days)},
+        "right": {
+            "categories": right.categories,
+            "date": _show_days(right.days),
+            "sensitivities": right.sensitivities,
+        },
+        "guesses": reviewed.guesses,
+    }
+
+
+def _show_days(days: tuple[int, int]) -> str | None:
+    """Write a day, or the first and the last with a slash between them; None if it is unknown."""
+    if days == UNDATED:
+        return None
+    return "/".join(str(show_day(day)) for day in dict.fromkeys(days))
+
+
+def _require_categories(names: tuple[str, ...]) -> None:
+    if not CATEGORIES.keys() >= {*names}:
+        raise ProblemError(400, "category.unknown", f"one of {', '.join(CATEGORIES)}", field="unstated")
+
+
+# --- Mixed-up records -------------------------------------------------------------------------------------------------
+# Doubles, wrongly replaced results and lost labels among a patient's records.
+
+Join = Annotated[
+    tuple[str, ...], Query(max_length=256, description="possible doubles (r-…) that a person has confirmed")
+]
+
+
+class Mixups:
+    """The routes for a review of how a patient's records belong together."""
+
+    def __init__(self, services: Services) -> None:
+        """Use a node's parts."""
+        self._review = MixupReview(services.filing)
+        self.router = APIRouter(tags=["records"])
+        self.router.add_api_route("/v1/mixed-up-records", self.list_records, methods=["GET"])
+        self.router.add_api_route("/v1/mixed-up-records", self.correct, methods=["POST"])
+
+    async def list_records(self, patient: PatientDid) -> Response:
+        """A patient's records here that are doubles, were replaced by the wrong result, or lack labels."""
+        found = await self._review.find(person(patient, "patient"))
+        return reply({"records": [_show_mixup(each, is_corrected=False) for each in found]})
+
+    async def correct(self, patient: PatientDid, join: Join = (), by: By = "") -> Response:
+        """Correct those that are ``sure``, and the doubles in ``join``. This waits for the commits."""
+        did = person(patient, "patient")
+        confirmed = [typed(Thing.RECORD, each, "join") for each in join]
+        with custody_problems():
+            found = await self._review.correct(did, confirmed, by)
+        return reply({"records": [_show_mixup(each, is_corrected=is_corrected) for each, is_corrected in found]})
+
+
+def _show_mixup(mixup: Mixup, *, is_corrected: bool) -> dict[str, Any]:
+    shown = {"record": mixup.record, "kind": mixup.kind, "other": mixup.other or None, "why": mixup.why}
+    return shown | {"labels": mixup.labels, "sure": mixup.is_sure, "corrected": is_corrected}

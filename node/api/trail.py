@@ -12,8 +12,8 @@ from starlette.responses import Response
 
 from node.api.problems import ProblemError, not_found
 from node.api.replies import MSGPACK, PathDid, TypedId, person, reply, typed
+from node.api.rights import viewer_of
 from node.api.services import Services
-from node.api.viewers import viewer_of
 from node.contracts.entries import MEMBERS, PEOPLE, STUDIES, MemberEntry, Patient, Practitioner, present_name
 from node.contracts.signers import KEPT_KEYS
 from node.custody.threads import in_thread

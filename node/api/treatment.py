@@ -10,8 +10,8 @@ from starlette.responses import Response
 
 from node.api.problems import ProblemError, hint_of
 from node.api.replies import QueryDid, body_of, decode_json, person, reply
+from node.api.rights import viewer_of
 from node.api.services import Services
-from node.api.viewers import viewer_of
 from node.contracts.protocol import version_in_force
 from node.contracts.signers import load_speaker
 from node.contracts.treatment import TREATMENT_GROUND, load_treatment

@@ -17,9 +17,9 @@ from node.api.problems import ProblemError
 from node.api.replies import reply as json_reply
 from node.api.server import Limits
 from node.fhir.elements import URI_SYSTEM
-from node.gateway.access import Reading, RecordSearches
-from node.gateway.consent import Consents, Drafts
-from node.gateway.operations import (
+from node.gateway.access import (
+    Reading,
+    RecordSearches,
     break_the_glass,
     declare_treatment,
     end_treatment,
@@ -27,11 +27,11 @@ from node.gateway.operations import (
     request_access,
     vouch,
 )
+from node.gateway.consent import Consents, Drafts
 from node.gateway.own_log import has_only_events, take_events
 from node.gateway.people import create_patient, read_patient, search_patients, update_patient
 from node.gateway.record import store_record, transact
-from node.gateway.requests import FORM, Asked, Search, check_format, read_search
-from node.gateway.resources import reply
+from node.gateway.requests import FORM, Asked, Search, check_format, read_search, reply
 from node.gateway.staff_pages import StaffPages
 from node.gateway.supported import (
     OF_EVERY_READ,

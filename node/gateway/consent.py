@@ -20,8 +20,17 @@ from node.fhir.elements import FhirError, Names
 from node.fhir.search import PAGE
 from node.gateway.people import Patient, patient_of, searched_patient
 from node.gateway.record import IF_NONE_EXIST
-from node.gateway.requests import Asked, Json, created, searchset
-from node.gateway.resources import Resource, objects_in, person_reference, read_resource, reply
+from node.gateway.requests import (
+    Asked,
+    Json,
+    Resource,
+    created,
+    objects_in,
+    person_reference,
+    read_resource,
+    reply,
+    searchset,
+)
 from node.keys.did import parse_did
 from node.logins.messages import CONSENT_REQUESTS, ENROLMENT, ConsentRequest, Enrolment, Requested
 from node.views.rendering import show_time_ms, show_time_s

@@ -19,8 +19,7 @@ from starlette.responses import Response
 from node.api.problems import ProblemError, words_of
 from node.fhir.elements import operation_outcome
 from node.fhir.file_formats import as_utf8
-from node.gateway.requests import Asked, Json, information
-from node.gateway.resources import reply
+from node.gateway.requests import Asked, Json, information, reply
 from node.gateway.token_socket import TokenSocket, decoded, refusal
 from node.own_log.intake import EVENTS, MESSAGES, Messages, Receipt, Refusal, Report, Result
 from node.trade.files import open_file

@@ -12,8 +12,19 @@ from starlette.responses import Response
 from node.api.problems import ProblemError
 from node.fhir.elements import URI_SYSTEM
 from node.fhir.people import merged_ids, merged_numbers, merged_with, same_people, trait_elements
-from node.gateway.requests import Asked, Json, created, searchset
-from node.gateway.resources import Resource, did_in, identifiers_of, objects_in, person_reference, read_resource, reply
+from node.gateway.requests import (
+    Asked,
+    Json,
+    Resource,
+    created,
+    did_in,
+    identifiers_of,
+    objects_in,
+    person_reference,
+    read_resource,
+    reply,
+    searchset,
+)
 from node.keys.did import is_did
 
 _NUMBERS = "/v1/patient-numbers"

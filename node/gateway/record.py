@@ -16,24 +16,29 @@ import trio
 from starlette.responses import Response
 
 from node.api.problems import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, hint_of
+from node.api.record import BODY_BYTES_MAX, StatedRecord
 from node.api.replies import MSGPACK, OCTETS
-from node.api.stated_records import BODY_BYTES_MAX, StatedRecord
 from node.fhir.classification import PEOPLE_AND_PLACES, Classification, classify
 from node.fhir.elements import URI_SYSTEM, FhirError
 from node.fhir.facts import RECORD_URN, file_parts
 from node.fhir.people import PatientNames
 from node.fhir.search import DOCUMENT
 from node.gateway.people import Patient, patient_of, patients_of_entries
-from node.gateway.requests import COMMA, Asked, Json, created, information, unescaped
-from node.gateway.resources import (
+from node.gateway.requests import (
+    COMMA,
     RECORD_ID,
+    Asked,
+    Json,
     Resource,
     checked,
+    created,
     identifiers_of,
+    information,
     objects_in,
     person_reference,
     read_resource,
     reply,
+    unescaped,
     version_headers,
     with_references,
     write_json,

@@ -7,8 +7,19 @@ from node.api.problems import ProblemError
 from node.fhir.search import PAGE
 from node.gateway.consent import next_page
 from node.gateway.people import searched_patient
-from node.gateway.requests import Asked, Filter, Json, Search, all_of, searchset, string_filter, token_filter
-from node.gateway.resources import Resource, did_in, reply
+from node.gateway.requests import (
+    Asked,
+    Filter,
+    Json,
+    Resource,
+    Search,
+    all_of,
+    did_in,
+    reply,
+    searchset,
+    string_filter,
+    token_filter,
+)
 from node.gateway.supported import PAGE_LENGTH_MAX
 
 _EVENTS = "/fhir/AuditEvent"

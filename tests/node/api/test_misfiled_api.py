@@ -8,7 +8,7 @@ from typing import Any
 import httpx
 import pytest
 
-from node.api import filing
+from node.api import record as filing
 from node.contracts.entries import RECORDS
 from node.contracts.policy import UNDATED
 from node.custody.deposits import About

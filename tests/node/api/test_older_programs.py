@@ -6,7 +6,7 @@ import msgpack
 import pytest
 from starlette.requests import Request
 
-from node.api.callers import Caller
+from node.api.rights import Caller
 from node.api.services import OlderPrograms
 from storage.schema.consent import Revoke
 from storage.schema.people import RegisterPatient

@@ -11,8 +11,7 @@ import pytest
 import trio
 
 from node.api.app import create_app
-from node.api.callers import REQUESTS_EACH_MAX
-from node.api.rights import RIGHTS
+from node.api.rights import REQUESTS_EACH_MAX, RIGHTS
 from node.keys.did import encode_did
 from storage.schema.codec import typed_id
 from storage.schema.emergency import OpenEmergency

@@ -11,7 +11,7 @@ import pytest
 import trio
 from starlette.requests import Request
 
-from node.api.filing import answer_filing_error
+from node.api.record import answer_filing_error
 from node.contracts.entries import PEOPLE, RECORDS
 from node.custody import filing
 from node.custody.encryption import decrypt_stream, sealed_size_bytes

@@ -14,8 +14,7 @@ import trio
 from node.api import rights
 from node.api.app import create_app
 from node.api.ledger import block_message
-from node.api.rights import RIGHTS
-from node.api.viewers import FILTERED
+from node.api.rights import FILTERED, RIGHTS
 from node.keys.did import encode_did
 from node.views.trail import Viewer
 from storage.schema.access import RequestAccess, RequestReads
