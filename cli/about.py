@@ -6,8 +6,7 @@ from importlib.metadata import version as version_of
 import click
 from click.shell_completion import get_completion_class
 
-from cli.command import Verb
-from cli.output import Answer, facts
+from cli.command import Answer, Verb, facts
 from storage.merkle.list_tree import IS_COMPILED
 
 

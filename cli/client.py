@@ -15,8 +15,7 @@ from urllib.parse import unquote, urlencode, urlsplit
 
 import msgspec
 
-from cli.errors import CliError, Exit, usage_error
-from cli.output import Progress, UploadedFile
+from cli.command import CliError, Exit, Progress, UploadedFile, usage_error
 from node.config import is_loopback
 from node.keys.did import encode_did
 from storage.schema.protocol import OWN_VERSION, PROTOCOL_HEADER

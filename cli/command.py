@@ -1,16 +1,351 @@
 """The base classes of all commands: an example in the help, ``--json``, and one way to report errors."""
 
 import errno
+import json
 import os
-from collections.abc import Mapping
+import pwd
+import re
+import sys
+import threading
+import time
+from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from enum import IntEnum
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from types import TracebackType
+from typing import IO, Any, Self
 
 import click
 
-from cli.errors import CliError, user, whose
-from cli.output import Answer, show
+# --- JOIN errors ------------------------------------------------------------------------------------------------------
+# How a command fails: its exit code, and the form in which every error is shown.
+
+_STANDARD_ERROR = 2
+
+
+class Exit(IntEnum):
+    """The exit codes, which scripts can rely on."""
+
+    OK = 0
+    ERROR = 1
+    USAGE = 2
+    UNREACHABLE = 3
+    REFUSED = 4
+    NOT_FOUND = 5
+    UNVERIFIED = 6
+    NOT_COMMITTED = 7
+    UNHEALTHY = 8
+    INTERRUPTED = 130
+
+
+# Codes whose text is in the module that raises them. All others are in the table of refusals.
+_OTHER_EXITS = {
+    "backup.cannot_open": Exit.UNVERIFIED,
+    "backup.damaged": Exit.UNVERIFIED,
+    "backup.no_key": Exit.USAGE,
+    "backup.recipient": Exit.USAGE,
+    "certificate.invalid": Exit.UNVERIFIED,
+    "config.damaged": Exit.USAGE,
+    "config.invalid": Exit.USAGE,
+    "custodian.no_trace": Exit.UNVERIFIED,
+    "epochs.invalid": Exit.UNVERIFIED,
+    "genesis.invalid": Exit.UNVERIFIED,
+    "gs1.check_digit": Exit.USAGE,
+    "gs1.malformed": Exit.USAGE,
+    "http.not_yours": Exit.REFUSED,
+    "http.operator_only": Exit.REFUSED,
+    "invite.invalid": Exit.UNVERIFIED,
+    "list.bad_line": Exit.USAGE,
+    "list.unreadable": Exit.USAGE,
+    "program.too_old": Exit.UNHEALTHY,
+    "receipt.invalid": Exit.UNVERIFIED,
+    "record.damaged": Exit.UNVERIFIED,
+    "record.not_held": Exit.NOT_FOUND,
+    "seal.cannot_open": Exit.UNVERIFIED,
+    "signature.unknown_key": Exit.NOT_FOUND,
+    "upgrade.not_next": Exit.USAGE,
+    "vault.unreachable": Exit.UNREACHABLE,
+}
+
+
+def exit_for(code: str) -> Exit:
+    """Return the exit code of a stable refusal code."""
+    # Imported late, because only commands that fail need the table.
+    from storage.schema.refusals import REFUSALS
+
+    refusal = REFUSALS.get(code)
+    if refusal is not None and code not in _OTHER_EXITS:
+        return Exit[refusal.kind.upper()]
+    return _OTHER_EXITS.get(code, Exit.NOT_FOUND if code.endswith(".not_found") else Exit.ERROR)
+
+
+def hint_for(code: str) -> str:
+    """Return the hint in the table of refusals for one of its codes."""
+    from storage.schema.refusals import REFUSALS
+
+    return REFUSALS[code].hint
+
+
+class CliError(Exception):
+    """An error with a stable code, the reason in words, and what to try.
+
+    Attributes:
+        schema, as_json: the schema of the failed command, and whether it answers with JSON; set when the command ends.
+    """
+
+    schema = "caretrace/1"
+    as_json = False
+
+    def __init__(
+        self,
+        code: str,
+        message: str,
+        *,
+        exit_code: Exit | None = None,
+        field: str | None = None,
+        hint: str | None = None,
+        transaction: str | None = None,
+        facts: dict[str, Any] | None = None,
+    ) -> None:
+        """Create an error; without ``exit_code`` it follows from the code. ``facts`` are additional fields."""
+        super().__init__(message)
+        self.message = message
+        self.code = code
+        self.exit_code = exit_for(code) if exit_code is None else exit_code
+        self.field = field
+        self.hint = hint
+        self.transaction = transaction
+        self.facts = facts or {}
+
+    def show(self) -> None:
+        """Print the error on standard error, and with ``--json`` also as an object on standard output."""
+        lines = [f"caretrace: {self.code}: {self.message}"]
+        if self.field:
+            lines.append(f"  at: {self.field}")
+        if self.hint:
+            lines.append(f"  try: {self.hint}")
+        if self.transaction:
+            lines.append(f"  transaction: {self.transaction}")
+        # If this cannot be written, there is nowhere else to report it.
+        with suppress(OSError):
+            priority = _priority()
+            click.echo("\n".join(f"{priority}{line}" for line in printable("\n".join(lines)).split("\n")), err=True)
+        if self.as_json:
+            click.echo(json.dumps(self.fields()))
+
+    def fields(self) -> dict[str, Any]:
+        """Return the error as fields for a program."""
+        error = {
+            "code": self.code,
+            "message": self.message,
+            "field": self.field,
+            "hint": self.hint,
+            "transaction": self.transaction,
+        }
+        known = {name: value for name, value in error.items() if value is not None}
+        return {"schema": self.schema, **self.facts, "error": known}
+
+
+def usage_error(message: str, hint: str | None = None) -> CliError:
+    """Return the error for an invalid command line."""
+    return CliError("usage", message, exit_code=Exit.USAGE, hint=hint)
+
+
+def _priority() -> str:
+    """Return what makes a line an error in systemd's journal; nothing if standard error is not the journal."""
+    stream = os.environ.get("JOURNAL_STREAM")
+    if not stream:
+        return ""
+    # Imported late, because only services need it.
+    from node.runtime.logs import is_journal
+
+    return "<3>" if is_journal(stream, _STANDARD_ERROR) else ""
+
+
+def printable(text: str) -> str:
+    """Make a text safe for a terminal: text from outside must not move the cursor or change the window title."""
+    return "\n".join(line if line.isprintable() else _replaced(line) for line in text.split("\n"))
+
+
+def _replaced(line: str) -> str:
+    return "".join(character if character.isprintable() else "?" for character in line)
+
+
+def whose(path: Path) -> str:
+    """Say who owns a path, or its nearest existing folder."""
+    for place in (path, *path.parents):
+        try:
+            return f"{place} belongs to {user(place.stat().st_uid)}"
+        except OSError:
+            continue
+    return f"{path} cannot be read"
+
+
+def user(uid: int) -> str:
+    """Return the name of a user, or the number if there is no name."""
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
+
+
+# --- JOIN output ------------------------------------------------------------------------------------------------------
+# What a command shows: its answer, as fields for programs and as text for people, and the progress of long work.
+
+# --- Answers ----------------------------------------------------------------------------------------------------------
+
+
+# The codes around a table's bold header, and tabs, which shell scripts contain.
+_OWN_STYLE = re.compile(r"(\x1b\[[01]m|\t)")
+_ID_SHOWN = 12
+_LAST_S = 253_402_300_799
+
+
+@dataclass(frozen=True, slots=True)
+class Answer:
+    """The result of a command: ``fields`` with ``--json``, else ``text``; both go to standard output.
+
+    ``note`` goes to standard error. ``data`` replaces the text if the answer is a file.
+    """
+
+    fields: dict[str, Any]
+    text: str = ""
+    note: str = ""
+    exit_code: Exit = field(default=Exit.OK)
+    data: bytes = b""
+
+
+def show(answer: Answer, schema: str, *, as_json: bool) -> None:
+    """Print an answer."""
+    if as_json:
+        click.echo(json.dumps({"schema": schema} | answer.fields))
+        return
+    if answer.data:
+        sys.stdout.buffer.write(answer.data)
+        sys.stdout.buffer.flush()
+    if answer.text:
+        # Attack: a name or a node's answer contains codes that move the cursor and hide text.
+        pieces = _OWN_STYLE.split(answer.text)
+        click.echo("".join(piece if _OWN_STYLE.fullmatch(piece) else printable(piece) for piece in pieces))
+    if answer.note:
+        click.echo(printable(answer.note), err=True)
+
+
+def facts(pairs: Iterable[tuple[str, object]]) -> str:
+    """Write names and values in two columns; values that are None are omitted."""
+    rows = [(name, _shown(value)) for name, value in pairs if value is not None]
+    width = max((len(name) for name, _ in rows), default=0)
+    return "\n".join(f"{name.ljust(width)}  {value}" for name, value in rows)
+
+
+def table(columns: Sequence[str], rows: Iterable[Sequence[object]], empty: str) -> str:
+    """Write rows under their column names, as wide as needed; ``empty`` is the text if there are none."""
+    body = [[_shown(value) for value in row] for row in rows]
+    if not body:
+        return empty
+    widths = [max(map(len, cells)) for cells in zip(columns, *body, strict=True)]
+    head = click.style(_line(columns, widths), bold=True)
+    return "\n".join([head, *(_line(row, widths) for row in body)])
+
+
+def _line(cells: Sequence[str], widths: Sequence[int]) -> str:
+    return "  ".join(cell.ljust(width) for cell, width in zip(cells, widths, strict=True)).rstrip()
+
+
+def _shown(value: object) -> str:
+    """Write one value for people, safe for a terminal."""
+    if value is None or value == "":
+        return "-"
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    if isinstance(value, float):
+        return f"{value:.1f}"
+    if isinstance(value, list | tuple):
+        return ", ".join(_shown(item) for item in value) or "-"
+    if isinstance(value, dict):
+        return ", ".join(f"{name} {_shown(item)}" for name, item in value.items())
+    return printable(str(value)).replace("\n", " ")
+
+
+def rfc3339(time_ms: int) -> str:
+    """Write a time in milliseconds since 1970 as RFC 3339 UTC, at most the end of the year 9999."""
+    moment = datetime.fromtimestamp(min(time_ms / 1000, _LAST_S), UTC)
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def short(identifier: object) -> str:
+    """Return the first part of an id, which is enough for commands."""
+    return str(identifier)[:_ID_SHOWN] if identifier else "-"
+
+
+def to_the_second(time: object) -> str:
+    """Write a time of RFC 3339 for a table: ``2026-11-03 10:00:00``."""
+    return str(time)[:19].replace("T", " ")
+
+
+# --- Progress ---------------------------------------------------------------------------------------------------------
+
+
+MIB = 1 << 20
+_EVERY_S = 0.1
+_WIDTH = 60
+
+
+class Progress:
+    """One line on standard error that is updated during the work, and removed at its end."""
+
+    def __init__(self, done: str, unit: str) -> None:
+        """Show ``fetched 3 of 9 MiB``: ``done`` is "fetched", and ``unit`` is "MiB"."""
+        self._done = done
+        self._unit = unit
+        self._told = 0.0
+
+    def __enter__(self) -> Self:
+        """Start without a line."""
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """Remove the line."""
+        if self._told:
+            click.echo(f"\r{'':<{_WIDTH}}\r", nl=False, err=True)
+
+    def tell(self, count: int, of: int | None = None) -> None:
+        """Show how much is done, and of how much if that is known, at most several times a second."""
+        now = time.monotonic()
+        # For several things at once, the line shows how many are done.
+        is_alone = threading.current_thread() is threading.main_thread()
+        if is_alone and sys.stderr.isatty() and now - self._told >= _EVERY_S:
+            self._told = now
+            amount = str(count) if of is None else f"{count} of {of}"
+            click.echo(f"\r{f'{self._done} {amount} {self._unit}':<{_WIDTH}}", nl=False, err=True)
+
+
+class UploadedFile:
+    """A file that is being sent to a node; it shows how much of it was read."""
+
+    def __init__(self, file: IO[bytes], size_bytes: int, progress: Progress) -> None:
+        """Read from the file's current position."""
+        self._file = file
+        self._size_bytes = size_bytes
+        self._progress = progress
+        self._read_bytes = 0
+
+    def read(self, size_bytes: int = -1, /) -> bytes:
+        """Read the next piece."""
+        # For several small files, the line shows their number instead.
+        if self._size_bytes >= MIB:
+            self._progress.tell(self._read_bytes // MIB, self._size_bytes // MIB)
+        data = self._file.read(size_bytes)
+        self._read_bytes += len(data)
+        return data
+
+
+# --- JOIN command -----------------------------------------------------------------------------------------------------
 
 _HINTS = {
     "backup.database": "free some space if the node's disk is full, then run the command again; older backups stay",

@@ -20,12 +20,10 @@ from typing import Literal
 import click
 
 from cli.client import Json
-from cli.command import Verb
-from cli.errors import CliError, Exit, user
+from cli.command import Answer, CliError, Exit, Verb, rfc3339, table, user
 from cli.home import RETENTION_UNSET, SET_RETENTION, home_option, load_genesis, running_pid
 from cli.options import reading
-from cli.output import Answer, rfc3339, table
-from cli.own_log_import import silent_sources
+from cli.own_log import silent_sources
 from cli.running import check_membership, last_ending
 from cli.session import Session
 from node.config import ENVIRONMENT_PREFIX, BucketSettings, Config, ConfigError, Home, load_config, parse_multiaddr

@@ -13,11 +13,9 @@ import click
 import msgspec
 
 from cli.client import Hex, Json, part_of
-from cli.command import Verb
-from cli.errors import CliError, Exit, usage_error
+from cli.command import Answer, CliError, Exit, Verb, facts, rfc3339, table, usage_error
 from cli.lookup import actor, actor_of, find_did, find_id
 from cli.options import FILE, any_case, concerned, reading, signing, writing
-from cli.output import Answer, facts, rfc3339, table
 from cli.provisions import category
 from cli.sending import confirm_second, make_body, read_draft, require_protocol, send, write_draft
 from cli.session import Session

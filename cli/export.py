@@ -21,15 +21,7 @@ import click
 import msgspec
 
 from cli import trail_lines
-from cli.client import Hex, Json, part_of
-from cli.command import Verb
-from cli.errors import CliError, Exit, printable, usage_error
-from cli.lookup import find_did, find_id
-from cli.options import FOLDER, signing
-from cli.output import Answer, Progress, facts, table
-from cli.own_log import Looks, answer_list, fetch_repeats, list_records_as
-from cli.provisions import category, purpose
-from cli.record_reading import (
+from cli.access import (
     CreatedBy,
     ReadRequest,
     asked_again,
@@ -41,6 +33,12 @@ from cli.record_reading import (
     read_record,
     require_member,
 )
+from cli.client import Hex, Json, part_of
+from cli.command import Answer, CliError, Exit, Progress, Verb, facts, printable, table, usage_error
+from cli.lookup import find_did, find_id
+from cli.options import FOLDER, signing
+from cli.own_log import Looks, answer_list, fetch_repeats, list_records_as
+from cli.provisions import category, purpose
 from cli.sealed_research import is_sealing, research_of
 from cli.sending import make_body
 from cli.session import Session

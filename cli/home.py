@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Literal
 
 import msgspec
 
-from cli.errors import CliError, Exit, usage_error, user
+from cli.command import CliError, Exit, usage_error, user
 from cli.input_file import read_input
 from node.config import Home, is_loopback, multiaddr, parse_config
 from node.keys.keyfile import KeyFile, create_key_file, load_key_file, new_secrets

@@ -3,7 +3,7 @@
 import codecs
 from pathlib import Path
 
-from cli.errors import CliError
+from cli.command import CliError
 
 # UTF-32 first: its little-endian mark begins with that of UTF-16.
 _MARKS = (

@@ -10,13 +10,10 @@ import click
 import msgspec
 
 from cli.client import Hex, Json, part_of
-from cli.command import Noun
-from cli.errors import CliError, Exit, usage_error
-from cli.lookup import find_did, with_names
+from cli.command import Answer, CliError, Exit, Noun, facts, rfc3339, table, usage_error
+from cli.lookup import find_did, show_acting, still_acting, with_names
 from cli.options import FILE, concerned, keeping, new_passphrase, reading, restricting, signing, writing
-from cli.output import Answer, facts, rfc3339, table
 from cli.session import Session
-from cli.still_acting import show_acting, still_acting
 from cli.wallet import Key, Passphrases, Wallet, next_file, organisation_key
 from cli.writing import AnswerFields, CommittedTransaction, commit, write
 from node.keys.did import encode_did, is_did, parse_did

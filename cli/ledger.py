@@ -9,12 +9,10 @@ import click
 import msgspec
 
 from cli.client import Json, decode_answer, lines_of, part_of, report_of
-from cli.command import Noun
-from cli.errors import CliError, Exit, printable, usage_error
+from cli.command import Answer, CliError, Exit, Noun, Progress, facts, printable, show, table, usage_error
 from cli.input_file import read_input
 from cli.lookup import find_transaction
 from cli.options import FILE, INPUT, INPUT_FOLDER, reading
-from cli.output import Answer, Progress, facts, show, table
 from cli.session import Session
 from node.keys.private_file import write_private
 from storage.schema.genesis import GENESIS_BYTES_MAX

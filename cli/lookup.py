@@ -1,16 +1,18 @@
 """What commands of all subjects look up at their node: ids, people's names, whole lists, and proved entries."""
 
 import re
+import shlex
 import time
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from typing import Literal
 from unicodedata import normalize
 from urllib.parse import quote
 
 import msgspec
 
 from cli.client import Hex, Json, part_of
-from cli.errors import CliError, Exit, hint_for, usage_error
-from cli.output import Progress
+from cli.command import Answer, CliError, Exit, Progress, hint_for, table, usage_error
 from cli.session import Session
 from cli.wallet import Key, Wallet
 from node.keys.did import encode_did, is_did, parse_did
@@ -27,6 +29,8 @@ from storage.schema.receipt import (
     verify_state_receipt,
 )
 from storage.schema.things import Thing, thing_of
+
+# --- JOIN lookup ------------------------------------------------------------------------------------------------------
 
 # --- From what users type to ids --------------------------------------------------------------------------------------
 
@@ -285,3 +289,172 @@ def said_long_ago(time_ms: int, genesis: Genesis) -> str:
         f"this is what stood {age_s // 60} minutes ago, and it may have changed since: ask the node of another member. "
         "If all say so, this machine's clock is wrong, or the network stands still (caretrace status)"
     )
+
+
+# --- JOIN still_acting ------------------------------------------------------------------------------------------------
+# Lists what others may still do after a patient ended something, and the command that ends each of these rights.
+
+_Kind = Literal["consent", "exclusion"]
+_TO_END: dict[_Kind, str] = {"consent": "revoke", "exclusion": "end-exclusion"}
+_STILL: dict[_Kind, str] = {"consent": "still_granted", "exclusion": "still_excluded"}
+_GRANTEES = ("practitioners", "members", "roles", "care_teams", "studies")
+
+
+class _Person(msgspec.Struct):
+    kind: str
+    delegates: list[Json] = []
+    recovery: Json | None = None
+
+
+def still_acting(session: Session, key: Key, did: bytes) -> Json | None:
+    """Return who may act for the owner of a DID, after any change of keys; None if the owner is not a patient.
+
+    ``key`` is the owner's key in the wallet, which the commands to end a right name.
+
+    Raises:
+        CliError: the node is not reachable, or its answer is invalid.
+    """
+    patient = encode_did(did)
+    person = session.node.get(f"/v1/people/{quote(patient)}", _Person)
+    if person.kind != "patient":
+        return None
+    signer = f"--as {shlex.quote(key.name)}"
+    return {
+        "delegates": [
+            each | _ending(session, _end_delegation(session, key, each), signer) for each in person.delegates
+        ],
+        "recovery": _recovery(session, person.recovery, signer),
+        "consents": _granted_by_delegates(session, patient, signer),
+    }
+
+
+def _granted_by_delegates(session: Session, patient: str, signer: str, delegate: str | None = None) -> list[Json]:
+    """Return the consents in force that a patient's delegates have granted, or only one of them.
+
+    ``signer`` is the option that says who ends them, such as ``--as pia``.
+    """
+    return [
+        each
+        for each in _in_force(session, patient, signer)
+        if each["delegate"] and delegate in (None, each["delegate"])
+    ]
+
+
+def _in_force(session: Session, patient: str, signer: str, kind: _Kind = "consent") -> list[Json]:
+    consents = part_of(fetch_all(session, "/v1/consents", "consents", patient=patient), "consents", list[Json])
+    return [
+        {kind: each["consent"], "delegate": each["delegate"], "to": _grantees(each)}
+        | _ending(session, f"consent {_TO_END[kind]} {each['consent']}", signer)
+        for each in consents
+        if each["kind"] == kind and each["status"] in ("active", "pending")
+    ]
+
+
+def with_others_in_force(session: Session, ended: Answer, kind: _Kind, signer: str) -> Answer:
+    """Add to the answer about an ended consent or exclusion which others are about the same people.
+
+    Attack, by mistake: a grant that was given twice is revoked once, and the patient believes that it has ended.
+    """
+    if kind not in ended.fields:
+        return ended  # The user did not wait for the commit.
+    try:
+        shown = session.node.get(f"/v1/consents/{quote(ended.fields[kind])}", Json)
+        others = _in_force(session, part_of(shown, "patient", str), signer, kind)
+    except CliError as error:
+        # It has ended, so an error here must not look as if it had not.
+        return replace(ended, note=f"unknown whether another {kind} is about the same people: {error.message}")
+    people = set(_grantees(shown))
+    same = [each for each in others if not people or not each["to"] or people & set(each["to"])]
+    told = replace(ended, fields=ended.fields | {_STILL[kind]: same})
+    if same:
+        columns = ["WHO", "MAY STILL" if kind == "consent" else "IS STILL EXCLUDED BY", "TO END IT"]
+        listed = table(columns, _rows_of_consents(session, same, kind), "nobody")
+        told = replace(told, text=f"{told.text}\n\nOTHER {kind.upper()}S FOR THE SAME PEOPLE STAY IN FORCE:\n{listed}")
+    if any(not is_did(name) for each in others for name in each["to"]):
+        note = f"{kind}s for a whole hospital, a role or a care team may include them too: caretrace consent list"
+        told = replace(told, note=note)
+    if kind == "consent" and _permits_copies(part_of(shown, "provision", Json)):
+        told = replace(told, note="\n".join(filter(None, (told.note, _about_copies(session)))))
+    return told
+
+
+def _permits_copies(provision: Json) -> bool:
+    return "share" in part_of(provision, "actions", list[str])
+
+
+def _about_copies(session: Session) -> str:
+    if session.status.protocol.version < 3:
+        return (
+            "copies that a hospital already has stay there: before protocol version 3, only erasing a record removes "
+            "them. Your consents and exclusions still decide who reads them"
+        )
+    return "hospitals destroy the copies that no other consent permits; your trail will show their answers"
+
+
+def with_what_stays(session: Session, ended: Answer, patient: str, delegate: str, signer: str) -> Answer:
+    """Add the consents that a delegate has granted to the answer about the delegation's end: they stay in force."""
+    if "delegate" not in ended.fields and "guardian" not in ended.fields:
+        return ended  # The user did not wait for the commit.
+    granted = _granted_by_delegates(session, patient, signer, delegate)
+    if not granted:
+        return replace(ended, fields=ended.fields | {"still_granted": []})
+    listed = table(["WHO", "MAY STILL", "TO END IT"], _rows_of_consents(session, granted), "nobody")
+    text = f"{ended.text}\n\nWhat {session.wallet.shown(delegate)} has granted stays in force:\n{listed}"
+    return replace(ended, fields=ended.fields | {"still_granted": granted}, text=text)
+
+
+def _rows_of_consents(session: Session, consents: list[Json], kind: _Kind = "consent") -> list[list[object]]:
+    shown = with_names(session, (name for each in consents for name in each["to"])).shown
+    use = "use " if kind == "consent" else ""
+    return [
+        [
+            list(map(shown, each["to"])) or "everyone",
+            f"{use}{each[kind]}" + (f", which {shown(each['delegate'])} granted" if each["delegate"] else ""),
+            each["end_with"],
+        ]
+        for each in consents
+    ]
+
+
+def _end_delegation(session: Session, key: Key, delegation: Json) -> str:
+    did = part_of(delegation, "delegate", str)
+    delegate = session.wallet.names_by_did.get(did, did)
+    return f"patient end-delegation --patient {shlex.quote(key.name)} --to {shlex.quote(delegate)}"
+
+
+def _recovery(session: Session, chosen: Json | None, signer: str) -> Json | None:
+    if chosen is None:
+        return None
+    # While a recovery is pending, the people cannot be changed.
+    ending = "patient recover object" if chosen["under_way"] else "patient recover set --party WHO --party WHO"
+    return chosen | _ending(session, ending, signer)
+
+
+def _grantees(consent: Json) -> list[str]:
+    provision = part_of(consent, "provision", Json)
+    return [name for kind in _GRANTEES for name in part_of(provision, kind, list[str])]
+
+
+def _ending(session: Session, command: str, signer: str) -> Json:
+    """Return the command that ends a right, with the user's options for node and wallet."""
+    return {"end_with": " ".join(["caretrace", command, signer, *session.locator.options])}
+
+
+def show_acting(session: Session, acting: Json | None) -> str:
+    """Return text that tells a patient who may still act for them; empty if ``acting`` is None."""
+    if acting is None:
+        return ""
+    recovery = acting["recovery"]
+    parties = recovery["parties"] if recovery else []
+    # After a lost key, the new wallet knows nobody.
+    shown = with_names(session, [*(each["delegate"] for each in acting["delegates"]), *parties]).shown
+    rows: list[list[object]] = [
+        [shown(each["delegate"]), f"act for you ({', '.join(each['scopes'])}) until {each['until']}", each["end_with"]]
+        for each in acting["delegates"]
+    ]
+    if recovery:
+        what = "finish a recovery of your key" if recovery["under_way"] else "recover your key, two of them together"
+        rows.append([list(map(shown, parties)), what, recovery["end_with"]])
+    rows += _rows_of_consents(session, acting["consents"])
+    listed = table(["WHO", "MAY STILL", "TO END IT"], rows, "nobody")
+    return f"\n\nNew keys do not end what others may do for you:\n{listed}"

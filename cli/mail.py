@@ -8,10 +8,8 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from cli.command import Noun
-from cli.errors import CliError, printable
+from cli.command import Answer, CliError, Noun, facts, printable
 from cli.options import reading, signing
-from cli.output import Answer, facts
 from cli.session import Session
 from node.config import load_config
 from node.keys.did import encode_did

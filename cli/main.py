@@ -10,8 +10,7 @@ from typing import Any
 
 import click
 
-from cli.command import Noun
-from cli.errors import CliError, Exit
+from cli.command import CliError, Exit, Noun
 
 COMMANDS = {
     "demo": "testnet.demo:demo",
@@ -33,7 +32,7 @@ COMMANDS = {
     "practitioner": "cli.people:practitioner",
     "staff": "cli.people:staff",
     "record": "cli.record:record",
-    "vault": "cli.vault:vault",
+    "vault": "cli.backup:vault",
     "consent": "cli.consent:consent",
     "treatment": "cli.treatment:treatment",
     "outbox": "cli.outbox:outbox",

@@ -7,11 +7,9 @@ from typing import Any, get_args
 import click
 
 from cli.client import Json
-from cli.command import Noun
-from cli.errors import CliError, Exit, usage_error
+from cli.command import Answer, CliError, Exit, Noun, facts, table, usage_error
 from cli.lookup import find_did
 from cli.options import concerned, reading, user_name, with_options
-from cli.output import Answer, facts, table
 from cli.own_log import answer_list, fetch_list
 from cli.session import Session
 from cli.times import SINCE, UP_TO
@@ -80,7 +78,7 @@ def _from(default: str) -> Callable[[Any], Any]:
 _SLOW = {name: {"timeout_s": 600.0} for name in ("unusual", "review", "breach")}
 
 
-@click.group(cls=Noun, context_settings={"default_map": _SLOW}, elsewhere={"import": "cli.own_log_import:import_table"})
+@click.group(cls=Noun, context_settings={"default_map": _SLOW}, elsewhere={"import": "cli.own_log:import_table"})
 def officer() -> None:
     """For privacy officers: complaints, unusual accesses, reviews, breaches. The node notes each look."""
 

@@ -10,8 +10,7 @@ from typing import Any, NamedTuple, get_args
 
 import click
 
-from cli.errors import CliError, Exit
-from cli.output import Answer
+from cli.command import Answer, CliError, Exit
 from cli.session import Locator, Session
 from cli.wallet import Passphrases, Wallet
 from node.keys.did import encode_did

@@ -14,10 +14,9 @@ import click
 import msgspec
 
 from cli.client import Hex, Json, part_of
-from cli.errors import CliError, Exit, usage_error
+from cli.command import Answer, CliError, Exit, facts, rfc3339, usage_error
 from cli.input_file import read_text
 from cli.options import FILE, writing
-from cli.output import Answer, facts, rfc3339
 from cli.sending import LIFETIME_S, make_body, send
 from cli.session import Session
 from cli.wallet import Key, Passphrases, organisation_key

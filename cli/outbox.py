@@ -14,10 +14,8 @@ import msgspec
 from msgspec.structs import replace
 
 from cli.client import Json
-from cli.command import Noun
-from cli.errors import CliError, Exit, printable, usage_error
+from cli.command import Answer, CliError, Exit, Noun, printable, rfc3339, table, usage_error
 from cli.options import any_case, keeping, sending_itself
-from cli.output import Answer, rfc3339, table
 from cli.sending import LIFETIME_S, naming, send, sign
 from cli.session import Session
 from cli.wallet import Key, Wallet

@@ -16,10 +16,9 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from cli.errors import CliError, printable, usage_error
+from cli.command import Answer, CliError, facts, printable, usage_error
 from cli.input_file import read_text
 from cli.options import FILE, AtNode, Function, with_options
-from cli.output import Answer, facts
 from cli.session import Session
 from cli.times import PRINTED_EXPIRY
 from storage.schema import gs1

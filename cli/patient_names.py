@@ -10,11 +10,9 @@ import click
 import msgspec
 
 from cli.client import Json
-from cli.command import Verb
-from cli.errors import CliError, Exit, printable
+from cli.command import Answer, CliError, Exit, Progress, Verb, facts, printable, table
 from cli.lookup import find_did, find_id
 from cli.options import reading, user_name
-from cli.output import Answer, Progress, facts, table
 from cli.session import Session
 from node.fhir.elements import URI_SYSTEM
 from node.keys.did import is_did

@@ -15,15 +15,12 @@ import click
 import msgspec
 
 from cli.client import Hex, Json, part_of
-from cli.command import Noun, Verb
-from cli.errors import CliError, Exit, hint_for, usage_error
+from cli.command import Answer, CliError, Exit, Noun, Verb, facts, hint_for, rfc3339, table, usage_error
 from cli.key import shared_hospital_note
-from cli.lookup import fetch_all, find_acting, find_did, with_names
+from cli.lookup import fetch_all, find_acting, find_did, with_names, with_what_stays
 from cli.options import FILE, any_case, concerned, reading, restricting, signing, writing
-from cli.output import Answer, facts, rfc3339, table
 from cli.sending import confirm_second, make_body, read_draft, send, write_draft
 from cli.session import Session
-from cli.still_acting import with_what_stays
 from cli.times import END, MOMENT
 from cli.writing import CommittedTransaction, answer, write
 from node.keys.did import encode_did, parse_did

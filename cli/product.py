@@ -15,11 +15,9 @@ import click
 import msgspec
 
 from cli.client import Hex, Json, part_of
-from cli.command import Noun
-from cli.errors import CliError, Exit, usage_error
+from cli.command import Answer, CliError, Exit, Noun, Progress, facts, rfc3339, table, usage_error
 from cli.lookup import find_did, find_id, said_long_ago
 from cli.options import FILE, any_case, reading, writing
-from cli.output import Answer, Progress, facts, rfc3339, table
 from cli.packs import Guessed, One, goods, gtin, label, lot, one_device, one_pack, packs
 from cli.session import Session
 from cli.times import END, EXPIRY

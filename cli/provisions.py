@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from cli.client import Hex, part_of
-from cli.errors import CliError, Exit, usage_error
+from cli.command import CliError, Exit, usage_error
 from cli.lookup import find_id, find_signer
 from cli.session import Session
 from cli.times import END, FIRST_DAY, LAST_DAY, MOMENT

@@ -9,14 +9,12 @@ import click
 import msgspec
 
 from cli.client import part_of
-from cli.command import Noun
-from cli.erasure import certified_fields, show_certificate, with_reader_names
-from cli.errors import CliError, Exit, usage_error
+from cli.command import Answer, CliError, Exit, Noun, facts, rfc3339, usage_error
 from cli.input_file import read_input
 from cli.lookup import fetch_state_receipt, find_did, find_evidence, find_id, find_transaction, said_long_ago
 from cli.options import FILE, INPUT, any_case, reading
-from cli.output import Answer, facts, rfc3339
 from cli.own_log import Looks
+from cli.record import certified_fields, show_certificate, with_reader_names
 from cli.session import Session
 from node.keys.did import parse_did
 from node.keys.private_file import write_private

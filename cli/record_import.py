@@ -15,11 +15,9 @@ import click
 import msgspec
 
 from cli.client import Hex
-from cli.command import Verb
-from cli.errors import CliError, Exit, printable, usage_error
+from cli.command import Answer, CliError, Exit, Progress, Verb, printable, table, usage_error
 from cli.lookup import find_did, find_id
 from cli.options import writing
-from cli.output import Answer, Progress, table
 from cli.patient_names import compare_patient
 from cli.record import adding_again, again_query
 from cli.session import Session

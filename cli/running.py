@@ -18,8 +18,7 @@ import click
 import msgspec
 
 from cli.client import Json, part_of
-from cli.command import Verb
-from cli.errors import CliError, Exit, usage_error
+from cli.command import Answer, CliError, Exit, Verb, facts, show, table, usage_error
 from cli.home import (
     PROVE_APPOINTED,
     as_owner,
@@ -35,7 +34,6 @@ from cli.home import (
 )
 from cli.input_file import read_input
 from cli.options import FILE, FOLDER, passphrase, reading
-from cli.output import Answer, facts, show, table
 from cli.session import Session, home_of
 from cli.wallet import Passphrases
 from node.config import (

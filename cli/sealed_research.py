@@ -13,9 +13,8 @@ import click
 import msgspec
 
 from cli.client import Hex, Json, part_of
-from cli.errors import CliError, Exit, hint_for
+from cli.command import CliError, Exit, hint_for, rfc3339
 from cli.lookup import fetch_state_receipt, find_id, said_long_ago
-from cli.output import rfc3339
 from cli.session import Session
 from cli.wallet import Key
 from node.keys.did import encode_did, parse_did

@@ -15,8 +15,7 @@ import click
 import msgspec
 
 from cli.client import Hex, Json, part_of
-from cli.errors import CliError, Exit, usage_error
-from cli.output import facts
+from cli.command import CliError, Exit, facts, usage_error
 from cli.session import Session
 from cli.wallet import Key
 from node.keys.did import encode_did

@@ -15,7 +15,7 @@ from urllib.parse import quote
 import msgspec
 
 from cli.client import Address, DistantNode, Hex, Json, Node, View, parse_address
-from cli.errors import CliError, Exit, usage_error
+from cli.command import CliError, Exit, usage_error
 from cli.home import running_pid
 from cli.wallet import Key, Passphrases, Wallet, next_file, require_person
 from node.config import Home, load_config

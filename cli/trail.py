@@ -12,11 +12,9 @@ import click
 import msgspec
 
 from cli.client import Json
-from cli.command import Noun
-from cli.errors import CliError, Exit, usage_error
+from cli.command import Answer, CliError, Exit, Noun, rfc3339, short, table, to_the_second, usage_error
 from cli.lookup import actor, find_did, find_id
 from cli.options import any_case, concerned, reading
-from cli.output import Answer, rfc3339, short, table, to_the_second
 from cli.own_log import Looks, answer_list, show_list, show_repeats
 from cli.people import linked_dids
 from cli.session import Session
@@ -95,7 +93,7 @@ class _Kinds(click.ParamType[frozenset[str]]):
 _without = click.option("--without", type=_Kinds(), default=frozenset(), help=f"Leave out some of {', '.join(_KINDS)}.")
 
 
-@click.group(cls=Noun, elsewhere={"import": "cli.own_log_import:import_log", "verify-log": "cli.own_log:verify_log"})
+@click.group(cls=Noun, elsewhere={"import": "cli.own_log:import_log", "verify-log": "cli.own_log:verify_log"})
 def audit() -> None:
     """Trails of accesses and changes; each line has a receipt."""
 

@@ -14,10 +14,9 @@ import click
 import msgspec
 
 from cli.client import Json, part_of
-from cli.errors import printable, usage_error
+from cli.command import Answer, Progress, printable, rfc3339, short, table, to_the_second, usage_error
 from cli.lookup import actor_of, whom_to_ask
 from cli.options import with_options
-from cli.output import Answer, Progress, rfc3339, short, table, to_the_second
 from cli.session import Session
 from cli.times import SINCE, UP_TO
 from cli.wallet import Wallet

@@ -14,8 +14,7 @@ import msgspec
 
 from cli import trail_lines
 from cli.client import Json
-from cli.errors import CliError, Exit
-from cli.output import Progress, rfc3339
+from cli.command import CliError, Exit, Progress, rfc3339
 from cli.session import Session
 from cli.trail_forms import (
     Query,

@@ -6,10 +6,9 @@ from typing import get_args
 import click
 
 from cli.client import Json, part_of
-from cli.command import Noun
+from cli.command import Answer, Noun, facts, rfc3339, table
 from cli.lookup import find_did, find_signer
 from cli.options import any_case, concerned, reading, restricting
-from cli.output import Answer, facts, rfc3339, table
 from cli.session import Session
 from cli.times import END, MOMENT
 from cli.writing import write

@@ -23,7 +23,7 @@ from typing import Any
 import click
 import msgspec
 
-from cli.errors import CliError, Exit, usage_error
+from cli.command import CliError, Exit, usage_error
 from node.keys.did import DidError, encode_did, is_did, parse_did
 from node.keys.keyfile import KeyFile, KeyFileDamagedError, KeyFileError, KeyFileMissingError, load_key_file
 from node.keys.private_file import write_private

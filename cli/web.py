@@ -13,11 +13,9 @@ import click
 import msgspec
 
 from cli.client import VIEWER_HEADER, Connection, Json
-from cli.command import Verb
+from cli.command import Answer, CliError, Verb, show
 from cli.doctor import examine
-from cli.errors import CliError
 from cli.options import reading
-from cli.output import Answer, show
 from cli.session import Session
 from storage.schema.protocol import PROTOCOL_HEADER
 

@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 import click
 from msgspec.structs import replace
 
-from cli.errors import CliError, Exit
+from cli.command import Answer, CliError, Exit, facts, rfc3339
 from cli.outbox import (
     NOT_YET,
     KeptCall,
@@ -23,7 +23,6 @@ from cli.outbox import (
     send_all,
     what_happens_next,
 )
-from cli.output import Answer, facts, rfc3339
 from cli.sending import make_body, naming, send, sign
 from cli.session import Session
 from cli.wallet import Key

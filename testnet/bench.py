@@ -19,13 +19,11 @@ from typing import Any
 import click
 
 from cli.client import Json, Node
-from cli.command import Verb
+from cli.command import Answer, CliError, Exit, Verb, facts
 from cli.doctor import fsync_ms
-from cli.errors import CliError, Exit
 from cli.options import INPUT_FOLDER
 from cli.options import engine as engine_option
 from cli.options import protocol as protocol_option
-from cli.output import Answer, facts
 from node.keys.did import encode_did
 from node.keys.keyfile import public_key
 from storage.schema.access import RequestAccess

@@ -18,7 +18,7 @@ from typing import Any
 import click
 
 from cli.client import Node
-from cli.errors import CliError, Exit
+from cli.command import CliError, Exit
 from cli.home import home_option, running_pid
 from cli.options import FOLDER
 from cli.running import start_in_background

@@ -18,14 +18,12 @@ import click
 from click.core import ParameterSource
 
 from cli.client import Json, Node
-from cli.command import Noun
-from cli.errors import CliError, Exit
+from cli.command import Answer, CliError, Exit, Noun, table
 from cli.founding import draft_genesis, sign_draft, usual_parameters, with_few
 from cli.home import NewHome, create_home, home_option
 from cli.options import allow_fewer
 from cli.options import engine as engine_option
 from cli.options import protocol as protocol_option
-from cli.output import Answer, table
 from cli.session import TESTNET_FILE
 from node.config import Home, multiaddr
 from node.keys.did import encode_did

@@ -15,9 +15,7 @@ from typing import Any
 import click
 
 from cli.client import Json, Node
-from cli.command import Verb
-from cli.errors import CliError, Exit
-from cli.output import Answer
+from cli.command import Answer, CliError, Exit, Verb
 from cli.record_import import BundleError, PatientBundle, Resource, read_folder
 from node.fhir.facts import with_records
 from node.keys.keyfile import load_key_file

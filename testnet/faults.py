@@ -11,10 +11,8 @@ from typing import Any
 import click
 
 from cli.client import Json, Node, part_of
-from cli.command import Verb
-from cli.errors import usage_error
+from cli.command import Answer, Verb, usage_error
 from cli.ledger import verify_folder
-from cli.output import Answer
 from testnet.cluster import (
     READY_TIMEOUT_S,
     Cluster,

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import msgspec
 
-from cli.errors import CliError
+from cli.command import CliError
 from node.config import parse_multiaddr
 from testnet.cluster import Cluster, ClusterError, load_cluster
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pyrage
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from cli.wallet import Passphrases
 from node.custody.vault import Folder, Vault
 from tests.cli.test_homes_and_founding import founded

@@ -10,7 +10,7 @@ import pytest
 
 import cli.client
 from cli.client import Json, Node
-from cli.errors import CliError, Exit
+from cli.command import CliError, Exit
 from tests.support.patience import PATIENCE_S, taking_at_least
 from tests.support.raw_server import Behaviour, answering, raw_server, read_head, saying
 

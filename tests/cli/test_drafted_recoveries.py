@@ -3,7 +3,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from cli.reopening import NodeStanding, _check_reached, _Peer, _Standing, warning_without_vote, warnings_of
 from storage.schema.block import Validator, ValidatorSet
 from storage.schema.epochs import Reopening

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cli import export
-from cli.record_reading import read_record
+from cli.access import read_record
 from tests.support.operated_nodes import Operated
 
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-import cli.record_reading
+import cli.access
+from cli.access import asked_again, ciphertext_file, fetch_ciphertext, fetch_copy
 from cli.client import Json, Node
-from cli.errors import CliError, Exit
-from cli.record_reading import asked_again, ciphertext_file, fetch_ciphertext, fetch_copy
+from cli.command import CliError, Exit
 from tests.support.program import PATIENCE_S
 from tests.support.raw_server import Behaviour, answering, raw_server, read_head
 
@@ -20,7 +20,7 @@ RECORD, ACCESS = "r-abc", "a-abc"
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cli.record_reading, "_PAUSE_S", 0.01)
+    monkeypatch.setattr(cli.access, "_PAUSE_S", 0.01)
 
 
 def giving(content: bytes, breaks_after: int, starts: list[int]) -> Behaviour:

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from cli.output import Progress
+from cli.command import Progress
 from tests.support.operated_nodes import Operated
 
 

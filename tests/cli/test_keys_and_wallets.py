@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from cli.wallet import Wallet
 from node.keys.did import encode_did, parse_did
 from node.keys.keyfile import KeyFileError, create_key_file, load_key_file, new_secrets

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.errors import CliError, Exit
+from cli.command import CliError, Exit
 from cli.packs import goods, label, preview, read_pack_list
 
 NAMED = {"gtin": "00614141123452", "lot": "A-17", "expiry_s": 1_846_022_399}  # 2028-06-30

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.errors import CliError, Exit
+from cli.command import CliError, Exit
 from cli.home import as_owner
 from cli.session import Locator
 from tests.support.homes_of_others import home_of_service, only_for_root

@@ -3,7 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from cli.running import replace_lists
 from node.config import Home, load_config
 from tests.support.program import answer_of, caretrace

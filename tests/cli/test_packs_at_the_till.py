@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from cli.client import Json, Node
-from cli.errors import CliError
+from cli.command import CliError
 from node.keys.did import encode_did
 from storage.schema.members import AssignPrefix, Propose, VoteOn
 from storage.schema.transaction import derived_id

@@ -3,7 +3,7 @@ import time
 import msgspec
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from cli.sending import Programs
 from storage.schema.members import proposed_upgrade
 from storage.schema.protocol import how_to_support, supported_version

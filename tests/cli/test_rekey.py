@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-import cli.rekey
-from cli.errors import CliError
+import cli.members
+from cli.command import CliError
 from node.config import Home
 from node.contracts.entries import MEMBERS, MemberEntry
 from node.keys.keyfile import create_key_file, load_key_file
@@ -88,7 +88,7 @@ def test_a_command_that_is_interrupted_changes_nothing_and_the_next_one_finishes
         raise CliError("interrupted", "as by a cut of power")
 
     with monkeypatch.context() as patched:
-        patched.setattr(cli.rekey, step, interrupted)
+        patched.setattr(cli.members, step, interrupted)
         rekey(network, exit_code=1)
     between, waiting = load_key_file(home.key_file).public, load_key_file(home.next_key_file).public
     rekey(network)
@@ -103,13 +103,13 @@ def test_a_command_that_is_interrupted_changes_nothing_and_the_next_one_finishes
 def test_a_transaction_that_landed_unheard_is_found(
     network: Operated, home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real = cli.rekey.write_for_organisation
+    real = cli.members.write_for_organisation
 
     def unheard(*arguments: Any) -> None:
         real(*arguments)
         raise CliError("tx.not_committed", "as where the answer was lost")
 
-    monkeypatch.setattr(cli.rekey, "write_for_organisation", unheard)
+    monkeypatch.setattr(cli.members, "write_for_organisation", unheard)
 
     rekey(network)
 
@@ -133,7 +133,7 @@ def test_a_node_that_never_heard_of_its_new_keys_takes_another_members_proof_tha
     prove()
     for step in ("write_for_organisation", "appoint"):
         with monkeypatch.context() as patched:
-            patched.setattr(cli.rekey, step, cut_off)
+            patched.setattr(cli.members, step, cut_off)
             rekey(network, exit_code=1)
         if step == "write_for_organisation":
             too_early = rekey(network, "--appointed", proof, "--epochs", epochs, exit_code=1)
@@ -141,7 +141,7 @@ def test_a_node_that_never_heard_of_its_new_keys_takes_another_members_proof_tha
     network.chain.register(Actor("pat"), "south")
     prove()
     without_epochs = rekey(network, "--appointed", proof, exit_code=6)
-    monkeypatch.setattr(cli.rekey, "write_for_organisation", cut_off)
+    monkeypatch.setattr(cli.members, "write_for_organisation", cut_off)
 
     rekey(network, "--appointed", proof, "--epochs", epochs)
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import node.runtime.process
-from cli.errors import exit_for
+from cli.command import exit_for
 from node.config import Home
 from node.keys.keyfile import create_key_file, load_key_file
 from storage.database import DiskFullError

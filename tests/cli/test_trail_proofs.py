@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from cli import trail_lines, trail_proof
 from cli.client import Node
-from cli.errors import CliError
+from cli.command import CliError
 from cli.trail_forms import FIELDS, as_csv, as_spreadsheet
 from node.execution.transition import trail_of
 from node.own_log.lines import repeated_read

@@ -5,7 +5,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from cli.members import Turnout
 from node.keys.keyfile import create_key_file
 from tests.support import operated_nodes

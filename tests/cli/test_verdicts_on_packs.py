@@ -2,7 +2,7 @@ import pytest
 from msgspec.structs import replace
 
 from cli.client import Json
-from cli.errors import CliError, Exit
+from cli.command import CliError, Exit
 from cli.packs import One
 from cli.product import require_proven
 from storage.schema.product_state import ProvenPack

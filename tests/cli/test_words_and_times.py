@@ -4,8 +4,7 @@ from datetime import datetime
 import click
 import pytest
 
-from cli.errors import CliError, Exit, exit_for, printable
-from cli.output import Answer, facts, rfc3339, show, table
+from cli.command import Answer, CliError, Exit, exit_for, facts, printable, rfc3339, show, table
 from cli.times import CLINICAL_DATE, END, FIRST_DAY, LAST_DAY, MOMENT, PRINTED_EXPIRY
 from storage.schema.refusals import REFUSALS
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from cli.client import Json, Node
-from cli.errors import CliError
+from cli.command import CliError
 from storage.schema.genesis import load_file
 from testnet.bench import Load, _populate, _tell, counters, describe_machine, saturate
 from testnet.cluster import Cluster, NodePlace, kill_node, start_node, stop_node

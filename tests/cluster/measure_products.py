@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from cli.client import Json
-from cli.errors import CliError
+from cli.command import CliError
 from node.epcis.document import read_event
 from node.epcis.model import event_id
 from node.epcis.store import EventStore, NewEvent

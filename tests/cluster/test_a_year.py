@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from node.keys.did import encode_did
 from storage.schema.consent import Grant
 from storage.schema.epochs import load_epochs

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from cli.client import Json, Node
-from cli.errors import CliError
+from cli.command import CliError
 from storage.schema.consent import Grant, Revoke
 from storage.schema.transaction import derived_id
 from tests.cluster.test_healing import status_of

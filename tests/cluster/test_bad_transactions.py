@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from cli.client import Json
-from cli.errors import CliError
+from cli.command import CliError
 from storage.schema.access import RequestAccess
 from storage.schema.consent import Grant
 from storage.schema.transaction import encode_envelope, sign_body, signing_preimage

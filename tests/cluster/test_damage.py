@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from cli.client import Json
-from cli.errors import CliError
+from cli.command import CliError
 from storage.schema.consent import Grant
 from tests.support.program import PATIENCE_S
 from tests.support.raw_calls import caller, committed, id_of, outcome_of, provision, refusal_of

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from storage.schema.consent import Grant
 from tests.support.founding import cold_key, found
 from tests.support.program import PATIENCE_S

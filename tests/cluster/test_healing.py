@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from cli.client import Json
-from cli.errors import CliError
+from cli.command import CliError
 from storage.schema.consent import Grant
 from tests.cluster.test_damage import flip, goes_on_without_west, is_checked
 from tests.support.raw_calls import caller, id_of, provision, refusal_of

@@ -6,7 +6,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from cli.client import Json
-from cli.errors import CliError
+from cli.command import CliError
 from storage.schema.access import AccessPermitted, RequestAccess
 from storage.schema.codec import parse_typed_id, typed_id
 from storage.schema.consent import Grant, Revoke

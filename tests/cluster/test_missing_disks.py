@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from tests.support.running_network import RunningNetwork, running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]

@@ -5,7 +5,7 @@ import subprocess
 import pytest
 
 from cli.client import Node
-from cli.errors import CliError
+from cli.command import CliError
 from cli.running import start_in_background
 from node.config import Home
 from testnet.cluster import end_processes

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cli.client import Json, Node
-from cli.errors import CliError
+from cli.command import CliError
 from tests.support.founding import cold_key
 from tests.support.running_network import RunningNetwork, base_port, until
 

@@ -3,7 +3,7 @@
 import pytest
 
 from cli.client import Json
-from cli.errors import CliError, Exit
+from cli.command import CliError, Exit
 from node.custody.custodian import KEY_SERVICE, ReleasedKey
 from node.custody.encryption import Location, seal_pointer
 from node.keys.keyfile import load_key_file

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from node.contracts.consent import grant
 from node.contracts.members import genesis_state
 from node.contracts.rule import Call

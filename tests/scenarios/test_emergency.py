@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from cli.client import Json
-from cli.errors import CliError
+from cli.command import CliError
 from storage.schema.access import RequestAccess
 from storage.schema.codec import parse_typed_id, typed_id
 from storage.schema.genesis import Parameters

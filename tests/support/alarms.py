@@ -7,7 +7,7 @@ from operator import eq, gt, lt
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from cli.errors import CliError
+from cli.command import CliError
 from tests.support.running_network import RunningNetwork
 from tests.support.source_tree import ROOT
 

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cli.client import Json, Node
-from cli.errors import CliError
+from cli.command import CliError
 from node.config import Home, multiaddr
 from testnet.cluster import NodePlace
 from tests.support.running_network import RunningNetwork, base_port, installed_program, until

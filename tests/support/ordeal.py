@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from cli.client import Json
-from cli.errors import CliError
+from cli.command import CliError
 from testnet.cluster import start_node
 from tests.support.damage import DAMAGES, copy_of, kept_aside, started, why_it_does_not_vote
 from tests.support.raw_calls import counted

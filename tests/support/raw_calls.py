@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from cli.client import Json
-from cli.errors import CliError
+from cli.command import CliError
 from node.keys.keyfile import load_key_file
 from storage.schema.access import RequestAccess
 from storage.schema.codec import Value

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from cli.client import Json, Node
-from cli.errors import CliError, Exit
+from cli.command import CliError, Exit
 from node.keys.keyfile import load_key_file
 from storage.schema.genesis import Genesis, load_file
 from testnet.cluster import Cluster, NodePlace, is_free, load_cluster

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import cycle
 
 from cli.client import Json, Node
-from cli.errors import CliError
+from cli.command import CliError
 from node.keys.did import encode_did
 from storage.schema.access import RequestAccess
 from storage.schema.codec import Value, parse_typed_id, typed_id

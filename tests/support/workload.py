@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from typing import Self
 
 from cli.client import Json, Node
-from cli.errors import CliError, Exit
+from cli.command import CliError, Exit
 from storage.schema.access import RequestAccess
 from storage.schema.codec import Value, typed_id
 from storage.schema.consent import ConsentGranted, Revoke

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from storage.schema.access import RequestAccess
 from storage.schema.consent import Grant
 from storage.schema.transaction import Transaction, decode_transaction

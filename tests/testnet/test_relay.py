@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.errors import CliError
+from cli.command import CliError
 from node.config import multiaddr, parse_multiaddr
 from testnet.cluster import Cluster, NodePlace
 from testnet.relay import (

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.errors import CliError, Exit
+from cli.command import CliError, Exit
 from testnet.cluster import Stage, expect
 
 

@@ -15,7 +15,7 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cli.errors import CliError, Exit
+from cli.command import CliError, Exit
 from cli.own_log import show_repeats
 from node.contracts.own_log import SEALS
 from node.keys.did import encode_did
