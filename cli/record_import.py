@@ -23,8 +23,7 @@ from cli.record import adding_again, again_query
 from cli.session import Session
 from cli.writing import await_commit
 from node.fhir.classification import PEOPLE_AND_PLACES, Classification, Stated, classify, security_labels
-from node.fhir.clinical_dates import values_at
-from node.fhir.elements import FhirError
+from node.fhir.elements import R4_TYPES, FhirError, values_at
 from node.fhir.facts import Facts, facts_in, file_parts, order_by_meta, referred_first, with_names
 from node.fhir.file_formats import (
     RESOURCE_BYTES_MAX,
@@ -51,7 +50,6 @@ from node.fhir.people import (
     same_people,
     trait_elements,
 )
-from node.fhir.r4_types import R4_TYPES
 from storage.schema.record import REGISTERED_MAX, TAGS_MAX
 from storage.schema.things import Thing
 

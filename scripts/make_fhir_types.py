@@ -1,18 +1,20 @@
-"""Writes node/fhir/r4_types.py from HL7's published definitions of FHIR R4.
+"""Writes node/fhir/r4_types.json from HL7's published definitions of FHIR R4.
 
     python scripts/make_fhir_types.py FOLDER
 
 FOLDER holds ``search-parameters.json`` and ``profiles-resources.json`` of FHIR 4.0.1. The npm package
-@medplum/definitions has them in ``dist/fhir/r4``. HL7 publishes FHIR under CC0.
+@medplum/definitions has them in ``dist/fhir/r4``. HL7 publishes FHIR under CC0. ``node/fhir/elements.py`` reads what
+this writes.
 """
 
 import json
 import re
 import sys
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-TARGET = Path(__file__).resolve().parent.parent / "node" / "fhir" / "r4_types.py"
+TARGET = Path(__file__).resolve().parent.parent / "node" / "fhir" / "r4_types.json"
 DATES = {"date", "dateTime", "instant", "Period", "Timing"}
 # FHIR's mapping to "who, what, when": when it happened, began or is to happen comes before when it was written down.
 HAPPENED = {"FiveWs.done[x]", "FiveWs.init", "FiveWs.planned", "FiveWs.context"}
@@ -35,28 +37,7 @@ UNMAPPED = {
 }
 # A letter may be much older than the entry that refers to it.
 UNMAPPED_WRITTEN = {"DocumentReference": ("content.attachment.creation",)}
-HEAD = '''"""What FHIR R4 says of each resource type: which elements name its patient, and which say when it happened.
-
-Generated from HL7's FHIR 4.0.1 definitions (CC0) by ``scripts/make_fhir_types.py``; change that instead.
-"""
-
-from typing import NamedTuple
-
-
-class R4Type(NamedTuple):
-    """The elements of one resource type; ``[x]`` stands for any type of value.
-
-    ``participants`` may also name others than patients. ``written`` dates count if there is none that ``happened``.
-    """
-
-    subjects: tuple[str, ...] = ()
-    participants: tuple[str, ...] = ()
-    happened: tuple[str, ...] = ()
-    written: tuple[str, ...] = ()
-
-
-R4_TYPES: dict[str, R4Type] = {
-'''
+SOURCE = "Generated from HL7's FHIR 4.0.1 definitions (CC0) by scripts/make_fhir_types.py; change that instead."
 
 
 def main(folder: Path) -> None:
@@ -64,10 +45,13 @@ def main(folder: Path) -> None:
     parameters = [each["resource"] for each in _entries(folder / "search-parameters.json")]
     definitions = [each["resource"] for each in _entries(folder / "profiles-resources.json")]
     types = [each for each in definitions if each.get("kind") == "resource" and not each["abstract"]]
-    rows = [
-        f'    "{each["type"]}": {_row(each, parameters)},\n' for each in sorted(types, key=lambda each: each["type"])
-    ]
-    TARGET.write_text(HEAD + "".join(rows) + "}\n")
+    TARGET.write_text(as_json({each["type"]: _row(each, parameters) for each in types}), "utf-8")
+
+
+def as_json(types: Mapping[str, Mapping[str, Sequence[str]]]) -> str:
+    """Return the text of the file, with one line for each type."""
+    lines = ",\n".join(f"{json.dumps(name)}: {json.dumps(types[name])}" for name in sorted(types))
+    return f'{{"source": {json.dumps(SOURCE)},\n"types": {{\n{lines}\n}}}}\n'
 
 
 def _entries(path: Path) -> list[dict[str, Any]]:
@@ -75,7 +59,7 @@ def _entries(path: Path) -> list[dict[str, Any]]:
     return found
 
 
-def _row(definition: dict[str, Any], parameters: list[dict[str, Any]]) -> str:
+def _row(definition: dict[str, Any], parameters: list[dict[str, Any]]) -> dict[str, list[str]]:
     name = definition["type"]
     elements = {each["path"].removeprefix(f"{name}."): each for each in definition["snapshot"]["element"]}
     patients = [path for path in _patients(name, parameters) if _may_be_a_patient(elements[path])]
@@ -86,7 +70,7 @@ def _row(definition: dict[str, Any], parameters: list[dict[str, Any]]) -> str:
         "happened": [*_dates(elements, HAPPENED), *UNMAPPED.get(name, ())],
         "written": [*_dates(elements, WRITTEN), *UNMAPPED_WRITTEN.get(name, ())],
     }
-    return f"R4Type({', '.join(f'{field}={tuple(paths)!r}' for field, paths in fields.items() if paths)})"
+    return {field: paths for field, paths in fields.items() if paths}
 
 
 def _patients(name: str, parameters: list[dict[str, Any]]) -> list[str]:

@@ -45,7 +45,6 @@ from node.contracts.record_state import load_versions
 from node.custody.access import ReleaseError
 from node.custody.classification import Reviewed
 from node.custody.copies import CopyError
-from node.custody.custodian import FOUND_MAX, SearchRequest
 from node.custody.deposits import About, DepositError
 from node.custody.encryption import BlobError, SealError, Words, find_words
 from node.custody.filing import Entry, Filed, Filing, Wishes, note_loosening
@@ -53,6 +52,7 @@ from node.custody.filing_plan import Delivery, DeliveryError, FilingError, Obsta
 from node.custody.labels import LabelError, LabelKeyError
 from node.custody.mixups import Mixup, MixupReview
 from node.custody.record_identity import How, Pairing
+from node.custody.record_search import FOUND_MAX, SearchRequest
 from node.custody.threads import in_thread
 from node.custody.vault import VaultError, VaultUnreachableError
 from node.fhir.elements import FhirError

@@ -10,8 +10,9 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from functools import cache, partial
-from typing import NamedTuple, TypeVar
+from typing import Annotated, NamedTuple, TypeVar
 
+import msgspec
 import trio
 from msgspec.structs import replace as replace_fields
 
@@ -21,29 +22,20 @@ from node.contracts.protocol import version_in_force
 from node.contracts.record import RELEASES, clinician_of, must_give_back
 from node.contracts.record_state import load_holders, load_versions, serving_members
 from node.custody.custodian import (
-    CONTENT_ANSWER,
-    CONTENT_REQUEST,
-    CONTENT_SERVICE,
-    CONTENTS_BYTES_MAX,
-    KEY_ANSWER,
-    KEY_REQUEST,
-    KEY_SERVICE,
-    KEYS_ANSWER,
-    KEYS_REQUEST,
-    KEYS_SERVICE,
+    CHUNK_BYTES_MAX,
+    DETAIL_CHARACTERS_MAX,
+    SERVED_TIMEOUT_S,
     Chunk,
+    Ciphertext,
     CommitFeed,
-    ContentRequest,
     Custodian,
-    KeyRequest,
-    KeysRequest,
-    OpenedRead,
+    Detail,
+    ErrorCode,
     Peers,
     PeerUnreachableError,
-    ReleasedKey,
-    ReleasedKeys,
+    SealedKey,
     Withheld,
-    WithheldRead,
+    WithheldError,
     outcome_of,
     why_refused,
 )
@@ -62,7 +54,7 @@ from node.custody.encryption import (
     sealed_size_bytes,
 )
 from node.custody.held_records import KeptRecord, find_kept_record, find_label_key
-from node.custody.label_keys import has_hidden_labels, read_labels
+from node.custody.labels import has_hidden_labels, read_labels
 from node.custody.threads import in_thread
 from node.custody.vault import BlobDamagedError, DataKey, DataKeys, Vault, VaultError, VaultUnreachableError
 from node.execution.includable import Submit
@@ -71,9 +63,9 @@ from node.fhir.facts import title_of
 from node.fhir.file_formats import may_have_text, resource_in
 from storage.database import HistoryError
 from storage.ledger import Ledger
-from storage.schema.access import ServeAccess, ServeReads
+from storage.schema.access import READS_MAX, ServeAccess, ServeReads
 from storage.schema.block import Outcome
-from storage.schema.codec import DecodeError, Form, Value, encode
+from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode
 from storage.schema.codes import EMERGENCY_ROLES
 from storage.schema.declaring import StateReader
 from storage.schema.record import ReleaseLabels, ReleaseRecord, release_preimage
@@ -84,6 +76,91 @@ T = TypeVar("T")
 log = logging.getLogger("caretrace.custody")
 
 
+# --- Messages between nodes -------------------------------------------------------------------------------------------
+
+
+CONTENT_SERVICE = "custody.content"
+KEY_SERVICE = "custody.key"
+KEYS_SERVICE = "custody.keys"
+CONTENTS_BYTES_MAX = 1 << 20
+"""The maximum ciphertext in an answer with several keys, for all records together."""
+DESCRIPTIONS_BYTES_MAX = 64 * 1024
+
+
+class KeyRequest(Value, frozen=True):
+    """Asks for a record's key with a permit that is on the ledger since ``height``."""
+
+    access: Bytes32
+    height: Uint
+
+
+class KeysRequest(Value, frozen=True):
+    """Asks for the keys of several records, which one reader may read since ``height``, and for contents that fit."""
+
+    accesses: Annotated[tuple[Bytes32, ...], msgspec.Meta(min_length=1, max_length=READS_MAX)]
+    height: Uint
+    with_contents: bool
+
+    @property
+    def access(self) -> bytes:
+        """The first access, which identifies the request in logs."""
+        return self.accesses[0]
+
+
+class ContentRequest(Value, frozen=True):
+    """Asks for ciphertext from an offset on, with a permit that is on the ledger since ``height``."""
+
+    access: Bytes32
+    height: Uint
+    offset: Uint
+
+
+class ReleasedKey(Value, frozen=True, tag="key"):
+    """The data key, sealed to the reader, with the transaction that served it and the ciphertext's length."""
+
+    sealed_key: SealedKey
+    served: Bytes32
+    height: Uint
+    size_bytes: Uint
+
+
+class OpenedRead(Value, frozen=True):
+    """One data key, as in ``ReleasedKey``, and the whole ciphertext if there was room for it."""
+
+    access: Bytes32
+    sealed_key: SealedKey
+    served: Bytes32
+    size_bytes: Uint
+    data: Ciphertext | None
+
+
+class WithheldRead(Value, frozen=True):
+    """A record whose key is withheld, and the reason."""
+
+    access: Bytes32
+    code: ErrorCode
+    detail: Detail
+
+
+class ReleasedKeys(Value, frozen=True, tag="keys"):
+    """The keys of several records. All were served by ``height``; ``descriptions`` are sealed to the reader."""
+
+    height: Uint
+    reads: Annotated[tuple[OpenedRead, ...], msgspec.Meta(max_length=READS_MAX)]
+    withheld: Annotated[tuple[WithheldRead, ...], msgspec.Meta(max_length=READS_MAX)]
+    descriptions: Annotated[bytes, msgspec.Meta(max_length=DESCRIPTIONS_BYTES_MAX)]
+
+
+KEY_REQUEST: Form[KeyRequest] = Form(KeyRequest, 64)
+KEY_ANSWER: Form[ReleasedKey | Withheld] = Form(ReleasedKey | Withheld, 1024)
+KEYS_REQUEST: Form[KeysRequest] = Form(KeysRequest, READS_MAX * 34 + 64)
+KEYS_ANSWER: Form[ReleasedKeys | Withheld] = Form(
+    ReleasedKeys | Withheld, CONTENTS_BYTES_MAX + DESCRIPTIONS_BYTES_MAX + READS_MAX * 512
+)
+CONTENT_REQUEST: Form[ContentRequest] = Form(ContentRequest, 64)
+CONTENT_ANSWER: Form[Chunk | Withheld] = Form(Chunk | Withheld, CHUNK_BYTES_MAX + 1024)
+
+
 # --- The custodian's side ---------------------------------------------------------------------------------------------
 # Attack: a requester's node that skips all checks asks without a permit, for another member's access, after a
 # revocation, or for a key before the ledger has a trace. So this member decides by its own ledger, and checks
@@ -91,26 +168,15 @@ log = logging.getLogger("caretrace.custody")
 
 
 LEDGER_LAG_S = 5.0
-SERVED_TIMEOUT_S = 20.0
 SERVED_LIFETIME_S = 60
 TRAIL_LENGTH_MAX = 100
 OPENED_AT_ONCE = 4
 SLOW_STORE_S = 0.05
-DETAIL_CHARACTERS_MAX = 256
 NOT_LOGGED = "access.not_logged"
 
 _DENIED_BY_MORE = "the custodian checks more than the ledger does, and the patient's consents do not permit this read"
 
 R = TypeVar("R", KeyRequest, KeysRequest, ContentRequest)
-
-
-class WithheldError(Exception):
-    """The custodian refuses to release something, and why."""
-
-    def __init__(self, code: str, detail: str) -> None:
-        """Give the stable code and the reason."""
-        super().__init__(detail)
-        self.code = code
 
 
 class RepeatedRead(NamedTuple):

@@ -17,10 +17,9 @@ from node.contracts.record_state import load_holders, load_versions
 from node.custody.custodian import Custodian
 from node.custody.deposits import About
 from node.custody.held_records import Details, HeldRecords, read_details, show_date
-from node.custody.label_keys import read_labels
+from node.custody.labels import read_labels
 from node.custody.vault import DataKeys
-from node.fhir.classification import Classification, Stated, classify, in_order
-from node.fhir.clinical_dates import WRITTEN, days_of, is_dated
+from node.fhir.classification import WRITTEN, Classification, Stated, classify, days_of, in_order, is_dated
 from node.fhir.facts import NOT_STRICT, RESULTS
 from node.fhir.file_formats import RESOURCE_BYTES_MAX, can_be_read, resource_in
 from node.fhir.topics import GENETICS

@@ -6,29 +6,26 @@ key. Before it sends anything, a member checks this on its own ledger.
 
 import logging
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import Annotated, NamedTuple, TypeVar
 
+import msgspec
 import trio
 
 from node.contracts.entries import MEMBERS, RECORDS, RecordEntry, acts_for
 from node.contracts.policy import Known
 from node.contracts.record import may_have_copy, must_give_back
 from node.contracts.record_state import keeping_members, load_holders, serving_members
-from node.custody.access import DETAIL_CHARACTERS_MAX, Gatekeeper, WithheldError
+from node.custody.access import Gatekeeper
 from node.custody.custodian import (
-    COPY_ANSWER,
-    COPY_REQUEST,
-    COPY_SERVICE,
-    DETAILS,
-    DETAILS_OFFSET,
-    INTACT_OFFSET,
+    CHUNK_BYTES_MAX,
+    DETAIL_CHARACTERS_MAX,
     Chunk,
-    CopiedKey,
-    CopyRequest,
     Custodian,
     Peers,
     PeerUnreachableError,
+    SealedKey,
     Withheld,
+    WithheldError,
 )
 from node.custody.encryption import (
     BlobChangedError,
@@ -46,9 +43,44 @@ from node.custody.held_records import Wholes
 from node.custody.threads import in_thread
 from node.custody.vault import BlobNotFoundError, DataKey, DataKeys, Vault, VaultError
 from storage.ledger import Ledger
-from storage.schema.codec import DecodeError, encode
+from storage.schema.codec import UINT_MAX, Bytes32, DecodeError, Form, Uint, Value, encode
 
 log = logging.getLogger("caretrace.custody")
+
+
+# --- Messages between nodes -------------------------------------------------------------------------------------------
+
+
+COPY_SERVICE = "custody.copy"
+DETAILS_OFFSET = UINT_MAX
+"""With this offset, a holder sends the details of a record's location instead of ciphertext."""
+INTACT_OFFSET = UINT_MAX - 1
+"""With this offset, a holder that gives up its copy asks another one to confirm that it has the record."""
+_Day = Annotated[str, msgspec.Meta(pattern=r"\A([0-9]{4}-[0-9]{2}-[0-9]{2})?\Z")]
+
+
+class CopyRequest(Value, frozen=True):
+    """A holder asks another one for the data key (``offset`` is None), or for ciphertext from an offset."""
+
+    record: Bytes32
+    height: Uint
+    offset: Uint | None
+
+
+class CopiedKey(Value, frozen=True, tag="copy"):
+    """The data key, sealed to the new holder, with the content's length and its clinical day, if known."""
+
+    sealed_key: SealedKey
+    size_bytes: Uint
+    date: _Day
+
+
+COPY_REQUEST: Form[CopyRequest] = Form(CopyRequest, 64)
+COPY_ANSWER: Form[CopiedKey | Chunk | Withheld] = Form(CopiedKey | Chunk | Withheld, CHUNK_BYTES_MAX + 1024)
+DETAILS: Form[int] = Form(Uint, 9)
+
+
+# --- Sending and fetching copies --------------------------------------------------------------------------------------
 
 
 ANSWER_TIMEOUT_S = 10.0

@@ -23,8 +23,7 @@ from node.contracts.record_state import days_within, load_kinds
 from node.custody.custodian import Custodian
 from node.custody.encryption import POINTER_BYTES_MAX, BlobSealer, Location, SealError, new_data_key, seal_pointer
 from node.custody.held_records import Details, find_label_key, pack_details, read_details, show_date
-from node.custody.label_keys import group_tags, without_labels
-from node.custody.labels import Labels
+from node.custody.labels import Labels, group_tags, without_labels
 from node.custody.threads import in_thread
 from node.custody.vault import (
     BlobWriter,
@@ -67,7 +66,7 @@ REGISTRATION_LIFETIME_S = 600
 WRITE_BYTES = 1 << 20
 REMOVE_AGAIN_S = 15.0
 FACTS = b"facts of "
-"""Begins the name under which the data keys have the facts of a version (``known_records``)."""
+"""Begins the name under which the data keys have the facts of a version (``filing_plan``)."""
 
 
 class DepositError(Exception):

@@ -1,11 +1,6 @@
-"""Encrypts the content of records, and computes their commitments. It does no I/O, so wallets use it too.
+"""Encrypts the content of records, and seals keys and short secrets to their readers (docs/spec/records.md).
 
-Each record has a random data key. Two keys are derived from it: one encrypts the content as a stream of chunks
-(libsodium secretstream), the other one is the key of the commitment on the ledger. So the commitment reveals nothing
-after the data key is destroyed. ``sealing`` gives a data key to one reader.
-
-A blob consists of magic, format version, chunk size (big-endian), secretstream header and chunks. Each chunk is 17
-bytes longer than its plaintext. All chunks except the last are full, and the last one is marked (docs/spec/records.md).
+This module does no I/O, so wallets use it too.
 """
 
 import struct
@@ -32,7 +27,14 @@ from storage.schema.emergency import SealedWords
 from storage.schema.people import LINK_READERS
 from storage.schema.signatures import SignatureError, sign, verify_signature
 
-# --- JOIN encryption --------------------------------------------------------------------------------------------------
+# --- Contents and their commitments -----------------------------------------------------------------------------------
+# Each record has a random data key. Two keys are derived from it: one encrypts the content as a stream of chunks
+# (libsodium secretstream), the other one is the key of the commitment on the ledger. So the commitment reveals nothing
+# after the data key is destroyed. ``seal_data_key`` gives a data key to one reader.
+#
+# A blob consists of magic, format version, chunk size (big-endian), secretstream header and chunks. Each chunk is 17
+# bytes longer than its plaintext. All chunks except the last are full, and the last one is marked.
+
 
 DATA_KEY_BYTES = 32
 CHUNK_BYTES = 64 * 1024
@@ -242,11 +244,11 @@ def decrypt_stream(data_key: bytes, blob: Iterable[bytes], commitment: bytes) ->
         yield plaintext
 
 
-# --- JOIN sealing -----------------------------------------------------------------------------------------------------
-# Seals secrets to a single X25519 key: data keys to a reader, and stored secrets to the member itself.
-#
-# It uses HPKE (RFC 9180, base mode: X25519, HKDF-SHA256, ChaCha20-Poly1305). The purpose of each seal is part of its
-# ``info``, so it opens only for this purpose. This module does no I/O, so wallets use it too (docs/spec/records.md).
+# --- Sealed keys and secrets ------------------------------------------------------------------------------------------
+# A secret is sealed to a single X25519 key: a data key to its reader, and a stored secret to the member itself. Seals
+# use HPKE (RFC 9180, base mode: X25519, HKDF-SHA256, ChaCha20-Poly1305). The purpose of each seal is part of its
+# ``info``, so it opens only for this purpose.
+
 
 RECORD_VERSION = 0
 BLOB_ID_BYTES = 16

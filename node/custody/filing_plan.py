@@ -1,4 +1,9 @@
-"""Plans what a request does to a patient's records, before anything is stored. All functions block on the disk."""
+"""Plans what a request does to a patient's records, before anything is stored. ``filing`` carries the plan out.
+
+``KnownRecords`` stores the facts of records. ``PatientFile`` finds the records that a delivered resource may repeat or
+correct. ``Planner`` asks ``record_identity`` about each delivery, and returns the steps. Everything that is not
+``async`` blocks on the disk.
+"""
 
 import json
 import logging
@@ -17,7 +22,6 @@ from typing import Any, NamedTuple
 import msgspec
 import trio
 from msgspec import structs
-from msgspec.structs import replace as changed
 
 from node.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, acts_for
 from node.contracts.protocol import version_in_force
@@ -26,7 +30,7 @@ from node.custody.classification import DeniedTopics, Topics, filed_by, spread
 from node.custody.deposits import FACTS, About, Deposits, is_withdrawal
 from node.custody.encryption import BlobError, SealError
 from node.custody.held_records import HeldRecords, denied_records, find_label_key
-from node.custody.label_keys import has_hidden_labels, read_labels
+from node.custody.labels import has_hidden_labels, read_labels
 from node.custody.record_identity import (
     Decision,
     Document,
@@ -55,17 +59,13 @@ from storage.schema.codec import DecodeError
 from storage.schema.codes import HIDDEN_LABEL, SENSITIVITIES
 from storage.schema.things import Thing
 
-# --- JOIN known_records -----------------------------------------------------------------------------------------------
-# Finds the stored records that a delivered resource may repeat or correct. ``record_identity`` then decides.
-#
-# The facts of each version of a record are in one sealed file beside the data keys, so every backup has them. The file
-# holds keyed digests. It stays after an erasure, or the next import would bring the record back. For records of earlier
-# releases, the node writes it in the background, or when the next delivery for their patient arrives.
-
 log = logging.getLogger("caretrace.custody")
 
 
 # --- Stored facts -----------------------------------------------------------------------------------------------------
+# The facts of each version of a record are in one sealed file beside the data keys, so every backup has them. The file
+# holds keyed digests. It stays after an erasure, or the next import would bring the record back. For records of earlier
+# releases, the node writes it in the background, or when the next delivery for their patient arrives.
 
 
 PATIENTS_MAX = 64
@@ -176,7 +176,7 @@ class KnownRecords:
             VaultFullError: nothing changed.
         """
         if known.facts:
-            own = self.data_keys.digest(RECORD_URN + Thing.RECORD.id(version))
+            own = self.data_keys.digest(own_name(Thing.RECORD.id(version)))
             known = structs.replace(known, facts=structs.replace(known.facts, names=known.facts.names | {own}))
         self.data_keys.keep_known(FACTS + version, msgspec.msgpack.encode(known))
         if listed := self._indexes.get(known.patient):
@@ -540,7 +540,8 @@ def own_name(record: str) -> str:
     return RECORD_URN + record
 
 
-# --- JOIN filing_plan -------------------------------------------------------------------------------------------------
+# --- Deliveries, their steps and errors -------------------------------------------------------------------------------
+
 
 ADDING = frozenset({"different", "moved"})
 CORRECTING = frozenset({"corrected", "withdrawn"})
@@ -665,6 +666,9 @@ class Plan:
         return {name: record for name, record in found.items() if not record.startswith(PLANNED)}
 
 
+# --- Planning ---------------------------------------------------------------------------------------------------------
+
+
 def pair_file(known: KnownRecords, patient: bytes, file: Sequence[Facts]) -> list[Pairing]:
     """Pair the resources of a whole file with a patient's records, so that it can be sent in several requests."""
     return _paired(PatientFile(known, patient), file)
@@ -770,7 +774,9 @@ class Planner:
         return keyed(linked(step.delivery.facts, step.records, has_own_names=step.has_own_names), self._file.digest)
 
     def _suppose(self, step: Step, facts: Facts) -> None:
-        self._file.plan(step.record, changed(facts, names=facts.names | {self._file.digest(own_name(step.record))}))
+        self._file.plan(
+            step.record, structs.replace(facts, names=facts.names | {self._file.digest(own_name(step.record))})
+        )
 
     def _link_forward(self, step: Step) -> None:
         """Resolve the references of a new version to entries that follow it."""
@@ -813,7 +819,7 @@ class Planner:
     def _how(self, delivery: Delivery, facts: Facts, pairing: Pairing, place: int) -> How:
         how = delivery.how
         if not pairing.erased:
-            pairing = changed(pairing, erased=self._file.erased_whole(facts))
+            pairing = structs.replace(pairing, erased=self._file.erased_whole(facts))
         record = how.record
         if record:
             version = Thing.RECORD.parse(record)
@@ -821,7 +827,7 @@ class Planner:
                 raise DeliveryError("record.not_found", f"there is no record {record}", place)
             record = self._known.first_of(version)
         target = self._file.digest(f"{facts.type}?identifier={how.target}") if how.target else ""
-        return changed(how, pairing=pairing, record=record, target=target, is_checked=bool(delivery.if_version))
+        return structs.replace(how, pairing=pairing, record=record, target=target, is_checked=bool(delivery.if_version))
 
     def _elsewhere(self, known: list[Document], facts: Facts, how: How, place: int) -> list[Document]:
         """Return the records of other patients that matter for a decision. A named record is added to ``known``."""
@@ -880,7 +886,7 @@ class Planner:
 
     def _added_again(self, known: list[Document], facts: Facts, how: How, record: str) -> Decision:
         erased = self._file.document(record) or Document(record, (facts,), is_erased=True)
-        return decide([erased, *known], facts, changed(how, record=record, is_again=True))
+        return decide([erased, *known], facts, structs.replace(how, record=record, is_again=True))
 
     def _is_lost(self, record: str) -> bool:
         """Tell whether the key of a record's newest version is missing, such as after the loss of a disk."""

@@ -1,4 +1,8 @@
-"""Opens the records that this member holds, and tells what it knows of them beyond the ledger."""
+"""Opens the records that this member holds, tells what it knows of them beyond the ledger, and checks their storage.
+
+Beyond the ledger, it knows all categories and days of a record, and its wholes and parts. ``Inspection`` finds damaged
+records. The watches at the end notice a vault or a disk that cannot be used.
+"""
 
 import logging
 from collections import defaultdict
@@ -40,7 +44,7 @@ from node.contracts.record_state import (
 )
 from node.custody.custodian import Custodian, Peers, PeerUnreachableError
 from node.custody.encryption import BlobError, Location, SealError, decrypt_stream, sealed_size_bytes
-from node.custody.label_keys import group_tags, marks_to_cover, suspected_tags
+from node.custody.labels import CHAIN_LENGTH_MAX, group_tags, marks_to_cover, suspected_tags
 from node.custody.threads import in_thread
 from node.custody.vault import (
     BlobNotFoundError,
@@ -71,15 +75,12 @@ from storage.schema.record import (
 from storage.schema.things import Thing
 from storage.schema.transaction import Transaction, calls_of
 
-# --- JOIN held_records ------------------------------------------------------------------------------------------------
-
 log = logging.getLogger("caretrace.custody")
 
 
 # --- Listing and opening ----------------------------------------------------------------------------------------------
 
 
-_SUBJECTS_MAX = 1 << 40
 _DIGITS = "abcdefghijklmnopqrstuvwxyz234567"
 
 
@@ -90,7 +91,7 @@ def subjects_after(ledger: Ledger, last: bytes | None) -> Iterator[bytes]:
     if last is not None:
         beginnings = beginnings[beginnings.index(Thing.RECORD.id(last)[2:4]) :]
     for digits in beginnings:
-        yield from (each for each in ledger.subjects_matching(digits, _SUBJECTS_MAX) if last is None or each > last)
+        yield from (each for each in ledger.subjects_matching(digits, CHAIN_LENGTH_MAX) if last is None or each > last)
 
 
 class HeldRecords:
@@ -312,7 +313,6 @@ FRESH_S = 30.0
 """For this long, a custodian is not asked again about a patient who has no new record or rule."""
 GATHER_S = 1.0
 FETCH_ATTEMPTS = 10
-_CHAIN_LENGTH_MAX = 1 << 40
 
 Link = tuple[bytes, bytes]
 """A whole and one of its parts, each by any of its versions."""
@@ -513,7 +513,7 @@ class Wholes:
     def _holds_any(self, member: str, patient: bytes) -> bool:
         state, person = self._ledger.state, PEOPLE.get(self._ledger.state, patient)
         newest = person.newest_record if isinstance(person, Patient) else None
-        records = chain(newest, partial(RECORDS.get, state), _CHAIN_LENGTH_MAX)
+        records = chain(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
         return any(member in serving_members(state, load_holders(state, *each)) for each in records)
 
     def on_block(self, transactions: Sequence[Transaction]) -> None:
@@ -573,7 +573,7 @@ def denied_records(state: StateReader, patient: bytes) -> set[bytes]:
 def _rules_of(state: StateReader, patient: bytes) -> Iterator[ConsentEntry]:
     person = PEOPLE.get(state, patient)
     newest = person.newest_consent if isinstance(person, Patient) else None
-    return (rule for _, rule in chain(newest, partial(CONSENTS.get, state), _CHAIN_LENGTH_MAX))
+    return (rule for _, rule in chain(newest, partial(CONSENTS.get, state), CHAIN_LENGTH_MAX))
 
 
 def _denied_in(provision: Provision) -> Iterator[bytes]:
@@ -583,10 +583,7 @@ def _denied_in(provision: Provision) -> Iterator[bytes]:
         yield from _denied_in(child)
 
 
-# --- JOIN inspection --------------------------------------------------------------------------------------------------
-# Checks that this member's storage works: its disks and its vault can be used, and each record is unchanged.
-
-# --- Records ----------------------------------------------------------------------------------------------------------
+# --- Finding damaged records ------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -663,7 +660,7 @@ class Inspection:
         return True
 
 
-# --- The vault and the disks ------------------------------------------------------------------------------------------
+# --- Watching the vault and the disks ---------------------------------------------------------------------------------
 
 
 EVERY_S = 15.0

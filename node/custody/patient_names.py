@@ -1,7 +1,9 @@
-"""Stores who this hospital's patients are: their numbers, names, birth dates and addresses. The ledger has none.
+"""Stores who this hospital's patients are, and finds them for clinicians. The ledger has no names or numbers.
 
-Everything is sealed and stored with the data keys, so every backup has it. A number is written as ``system|value``. The
-id of a Patient resource counts as a number without a system.
+Numbers, names, birth dates and addresses are sealed and stored with the data keys, so every backup has them. A number
+is written as ``system|value``. The id of a Patient resource counts as a number without a system.
+
+``PatientSearch`` finds a patient by number or name, and ``LinkedFiles`` finds a patient's other files in an emergency.
 """
 
 import logging
@@ -28,15 +30,7 @@ from node.contracts.entries import CUSTODIANS, MEMBER_NAMES, MEMBERS, PEOPLE, Pr
 from node.contracts.people import LINKS, LinkEntry, has_enrolled
 from node.contracts.signers import load_signing_keys, validity
 from node.contracts.treatment import TREATING
-from node.custody.custodian import (
-    LINKED_ANSWER,
-    LINKED_REQUEST,
-    LINKED_SERVICE,
-    Custodian,
-    LinkedRequest,
-    Peers,
-    PeerUnreachableError,
-)
+from node.custody.custodian import Custodian, Peers, PeerUnreachableError
 from node.custody.encryption import SealError, open_at_rest, read_link, seal_at_rest
 from node.custody.threads import in_thread
 from node.custody.vault import DataKeyDamagedError, DataKeys, VaultError, VaultUnreachableError
@@ -47,7 +41,7 @@ from storage.ledger import Ledger
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode
 from storage.schema.declaring import StateReader
 
-# --- JOIN patient_names -----------------------------------------------------------------------------------------------
+log = logging.getLogger("caretrace.custody")
 
 T = TypeVar("T")
 
@@ -576,15 +570,6 @@ def _indexes(person: Demographics) -> set[bytes]:
     return born | {_index("named", word) for word in person.family_words}
 
 
-# --- JOIN patient_search ----------------------------------------------------------------------------------------------
-# Finds patients for clinicians, and tells them the names of the patients whom they treat.
-#
-# Nobody can list patients: a search needs a number, or a name and a birth date. In an emergency the other hospitals are
-# asked too. Each hospital notes a search before it answers.
-
-log = logging.getLogger("caretrace.custody")
-
-
 # --- Who has searched -------------------------------------------------------------------------------------------------
 # The notes are for the privacy officer: one file a day, and one sealed line for each search.
 
@@ -665,6 +650,9 @@ class SearchNotes:
 
 
 # --- Searches ---------------------------------------------------------------------------------------------------------
+# Clinicians find patients, and learn the names of those whom they treat. Nobody can list patients: a search needs a
+# number, or a name and a birth date. In an emergency the other hospitals are asked too. Each hospital notes a search
+# before it answers.
 
 
 NAMES_SERVICE = "custody.names"
@@ -959,6 +947,20 @@ def _once(matches: Iterable[Match]) -> list[Match]:
 # --- A patient's other files in an emergency --------------------------------------------------------------------------
 # A link between two files is sealed to the patient's own hospital. So the node where the emergency was opened asks that
 # hospital's node, which answers while the emergency is open on its own ledger.
+
+
+LINKED_SERVICE = "custody.linked"
+
+
+class LinkedRequest(Value, frozen=True):
+    """Asks for the patient's other files in an emergency that is on the ledger since ``height``."""
+
+    case: Bytes32
+    height: Uint
+
+
+LINKED_REQUEST: Form[LinkedRequest] = Form(LinkedRequest, 64)
+LINKED_ANSWER: Form[tuple[Bytes32, ...] | None] = Form(tuple[Bytes32, ...] | None, 1024)
 
 
 class OpenedLink(NamedTuple):

@@ -12,8 +12,9 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 from threading import Lock
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple
 
+import msgspec
 import trio
 
 from node.contracts.access import is_noted
@@ -34,32 +35,66 @@ from node.contracts.protocol import version_in_force
 from node.contracts.record_state import days_within, load_holders, load_kinds, load_versions, serving_members
 from node.contracts.signers import validity
 from node.custody.custodian import (
-    SEARCH_ANSWER,
-    SEARCH_REQUEST,
-    SEARCH_SERVICE,
     Custodian,
-    Found,
     Peers,
     PeerUnreachableError,
-    SearchRequest,
 )
 from node.custody.encryption import BlobError, SealError, open_pointer
 from node.custody.held_records import HeldRecords, read_details
 from node.custody.threads import in_thread
 from node.custody.vault import VaultError, VaultUnreachableError
 from node.execution.includable import Submit
-from node.fhir.elements import FhirError
+from node.fhir.elements import R4_TYPES, FhirError
 from node.fhir.file_formats import may_be_json, resource_in
-from node.fhir.r4_types import R4_TYPES
 from node.fhir.search import ADDED, DATES, DOCUMENT, Dates, Span, Timing, dates_of, may_be_filed_so, span_of_days
 from node.views.rendering import chain, show_time_ms
 from node.views.treatment import Treatment
 from storage.ledger import Ledger
 from storage.schema.access import NoteListing
-from storage.schema.codec import DecodeError, encode
+from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode
 from storage.schema.things import Thing
 
 log = logging.getLogger("caretrace.custody")
+
+
+# --- Messages between nodes -------------------------------------------------------------------------------------------
+
+
+SEARCH_SERVICE = "custody.search"
+FOUND_MAX = 1024
+_Name = Annotated[str, msgspec.Meta(max_length=64)]
+_Value = Annotated[str, msgspec.Meta(max_length=1024)]
+_Position = Annotated[int, msgspec.Meta(gt=-(1 << 62), lt=1 << 62)]
+
+
+class SearchRequest(Value, frozen=True, kw_only=True):
+    """Asks for the first ``limit`` records that a reader may read, behind the position and the record in ``after``.
+
+    ``kind`` is a FHIR type; ``category``, ``dates`` and ``order`` are as in a FHIR search. ``records`` restricts it.
+    """
+
+    patient: Bytes32
+    reader: Bytes32
+    height: Uint
+    kind: _Name
+    category: _Value
+    records: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
+    dates: Annotated[tuple[tuple[_Value, _Value], ...], msgspec.Meta(max_length=16)]
+    order: _Name
+    after: tuple[_Position, Bytes32] | None
+    limit: Annotated[int, msgspec.Meta(ge=1, le=FOUND_MAX)]
+
+
+class Found(Value, frozen=True):
+    """A record's position in a search, and its FHIR type: empty if it is no resource, None if that is not known."""
+
+    position: _Position
+    record: Bytes32
+    kind: _Name | None
+
+
+SEARCH_REQUEST: Form[SearchRequest] = Form(SearchRequest, 128 * 1024)
+SEARCH_ANSWER: Form[tuple[Found, ...] | None] = Form(tuple[Found, ...] | None, FOUND_MAX * 128)
 
 
 # --- Searches ---------------------------------------------------------------------------------------------------------

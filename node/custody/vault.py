@@ -1,6 +1,7 @@
-"""Stores a member's ciphertexts and private files, so that damage, a full disk or a missing disk is noticed.
+"""Stores ciphertexts (``Vault``) and their keys (``DataKeys``), and notices damage and full or missing disks.
 
-All calls block on a disk or a network, so callers in the event loop must use a thread.
+Other parts of the node use its private folders and SQLite files too. All calls block on a disk or a network, so callers
+in the event loop must use a thread.
 """
 
 import errno
@@ -36,15 +37,13 @@ from node.keys.private_file import write_private
 from storage.files import make_folder
 from storage.schema.codec import DecodeError, Form, Uint, Value, encode
 
-# --- JOIN vault -------------------------------------------------------------------------------------------------------
-
 log = logging.getLogger("caretrace.custody")
 
 
 # --- The vault --------------------------------------------------------------------------------------------------------
 # A blob is stored in pieces of 1 MiB, each with a checksum over its content, blob and position. So the vault finds
 # damage before it returns data from any offset, without reading the rest. Only the data key can show that a content is
-# the registered one (``inspection``). The bytes are in a folder, or in a bucket of an object store.
+# the registered one (``held_records.Inspection``). The bytes are in a folder, or in a bucket of an object store.
 
 
 PIECE_BYTES = 1 << 20
@@ -659,45 +658,11 @@ class MountedFolder(Folder):
             self._mount.require()
 
 
-# --- Small SQLite files -----------------------------------------------------------------------------------------------
+# --- Data keys --------------------------------------------------------------------------------------------------------
+# Each record that this member holds has one key file, which is sealed to the member's encryption key. The keys are
+# stored apart from the ciphertext, so a copy of the vault alone opens nothing. Backups keep them apart too. A key is
+# pending until its record is on the ledger. If the ledger refuses the record, key and ciphertext are removed.
 
-
-SQLITE_BUSY_S = 30.0
-
-
-def move_restored_files(keys: Path, *paths: Path) -> None:
-    """Move files from ``keys``, where a backup has them, to their places. Older releases refuse any other folder."""
-    for path in paths:
-        if (keys / path.name).exists() and not path.exists():
-            shutil.move(keys / path.name, path)
-
-
-@contextmanager
-def transaction(path: Path, tables: str) -> Iterator[sqlite3.Connection]:
-    """Open a private SQLite file for one transaction, and create its tables. Deleted rows are overwritten.
-
-    Raises:
-        VaultFullError, VaultUnreachableError: nothing changed.
-    """
-    try:
-        if not path.exists():
-            path.touch(mode=0o600)
-        with closing(sqlite3.connect(path, timeout=SQLITE_BUSY_S)) as file:
-            file.executescript(f"PRAGMA secure_delete = ON; {tables}")
-            with file:
-                yield file
-    except (sqlite3.Error, OSError) as error:
-        if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL:
-            raise VaultFullError(f"the disk of {path.name} is full") from None
-        why = error.strerror if isinstance(error, OSError) else error
-        raise VaultUnreachableError(f"{path.name} cannot be used: {why}") from None
-
-
-# --- JOIN data_keys ---------------------------------------------------------------------------------------------------
-# The data keys of the records that this member keeps: one file each, sealed to the member's encryption key.
-#
-# They are stored apart from the ciphertext, so a copy of the vault alone opens nothing. Backups keep them apart too. A
-# key is pending until its record is on the ledger. If the ledger refuses the record, key and ciphertext are removed.
 
 _FILE_BYTES_MAX = 16 << 20
 _PENDING = ".pending"
@@ -914,3 +879,37 @@ class DataKeys:
             return open_at_rest(self._secrets, sealed, subject)
         except SealError as error:
             raise DataKeyDamagedError(f"{name}: {error}") from None
+
+
+# --- Small SQLite files -----------------------------------------------------------------------------------------------
+
+
+SQLITE_BUSY_S = 30.0
+
+
+def move_restored_files(keys: Path, *paths: Path) -> None:
+    """Move files from ``keys``, where a backup has them, to their places. Older releases refuse any other folder."""
+    for path in paths:
+        if (keys / path.name).exists() and not path.exists():
+            shutil.move(keys / path.name, path)
+
+
+@contextmanager
+def transaction(path: Path, tables: str) -> Iterator[sqlite3.Connection]:
+    """Open a private SQLite file for one transaction, and create its tables. Deleted rows are overwritten.
+
+    Raises:
+        VaultFullError, VaultUnreachableError: nothing changed.
+    """
+    try:
+        if not path.exists():
+            path.touch(mode=0o600)
+        with closing(sqlite3.connect(path, timeout=SQLITE_BUSY_S)) as file:
+            file.executescript(f"PRAGMA secure_delete = ON; {tables}")
+            with file:
+                yield file
+    except (sqlite3.Error, OSError) as error:
+        if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL:
+            raise VaultFullError(f"the disk of {path.name} is full") from None
+        why = error.strerror if isinstance(error, OSError) else error
+        raise VaultUnreachableError(f"{path.name} cannot be used: {why}") from None

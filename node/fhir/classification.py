@@ -3,17 +3,21 @@
 All imports use ``classify``. It is pure, reports its guesses, and refuses a resource if it cannot decide.
 """
 
+import json
 import re
+from calendar import monthrange
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from datetime import date
+from pathlib import Path
 from typing import Any, NamedTuple
 
-from node.fhir.clinical_dates import days_of, joined, spanning, values_at
+from node.fhir.elements import FIRST_DAY, LAST_DAY, R4_TYPES, values_at
 from node.fhir.file_formats import in_r4
-from node.fhir.loinc_types import REPORTS
 from node.fhir.people import PatientNames, contained_in, require_subject
 from node.fhir.topics import GENETICS, statements_of, topics_of
 from storage.schema.codes import CATEGORIES, LOINC, SENSITIVITIES, labels_including, sensitivities_of
+from storage.schema.record import YEAR_MIN
 
 # --- Classification ---------------------------------------------------------------------------------------------------
 
@@ -213,6 +217,123 @@ def _linked_attachments(resource: dict[str, Any]) -> Iterator[str]:
             yield str(attachment["url"])
 
 
+# --- Clinical dates ---------------------------------------------------------------------------------------------------
+# The earliest and the latest day on which the events of a resource may have happened.
+
+
+_NO_DATES = ("Age", "Range", "String")
+
+
+class Days(NamedTuple):
+    """Two days as YYYY-MM-DD, and how they were found: ``guess`` is empty if the resource says it itself."""
+
+    first: str
+    last: str
+    guess: str = ""
+
+
+UNDATED = Days("", "", "it has no clinical date")
+WRITTEN = "dated by when it was written"
+BEGUN = "it does not say on which day it began, so it may be any before its other date"
+
+
+def days_of(resource: dict[str, Any], year_max: int) -> Days:
+    """Return the days that a resource is about; the date on which it was written counts only if there is no other.
+
+    Years after ``year_max`` count as unknown: 9999 is what systems write when they know no date.
+    """
+    known = R4_TYPES.get(str(resource.get("resourceType")))
+    if known is None:
+        return UNDATED
+    # Many types have no other date than that on which they were written.
+    found, guess = _span(resource, known.happened, year_max), ""
+    if found is None:
+        found, guess = _span(resource, known.written, year_max), WRITTEN if known.happened else ""
+    if found is None:
+        return UNDATED
+    if any(_is_told_without_date(resource, path) for path in known.happened[:1]):
+        return Days(FIRST_DAY, found[1], BEGUN)
+    return Days(*found, guess)
+
+
+def is_dated(resource: dict[str, Any], day: str) -> bool:
+    """Tell whether one of a resource's dates is exactly this day (YYYY-MM-DD), be it the clinical one or another."""
+    known = R4_TYPES.get(str(resource.get("resourceType")))
+    paths = (*known.happened, *known.written) if known else ()
+    values = (value for path in paths for value in values_at(resource, path))
+    return any((day, day) in _spans(value, int(day[:4])) for value in values)
+
+
+def spanning(days: Days, within: Iterable[Days]) -> Days:
+    """Extend the days of a resource to when that happened which lies in it: a report may repeat results of years.
+
+    A resource without a date stays without one, since it may hold more of which nobody knows the date.
+    """
+    if not days.first:
+        return days
+    known = [each for each in within if each.first and not each.guess]
+    return days._replace(
+        first=min([days.first, *(each.first for each in known)]), last=max([days.last, *(each.last for each in known)])
+    )
+
+
+def joined(found: Days, stated: tuple[str, str]) -> Days:
+    """Return the days from the first to the last of what a resource says and what a person does."""
+    if found.guess:
+        return Days(*stated)
+    if (found.first, found.last) == stated:
+        return found
+    guess = f"it says {found.first} to {found.last} itself, so both dates count"
+    return Days(min(found.first, stated[0]), max(found.last, stated[1]), guess)
+
+
+def _is_told_without_date(resource: dict[str, Any], path: str) -> bool:
+    """Tell whether something is said to have begun "at 17" or "in childhood"."""
+    return path.endswith("[x]") and any(path.removesuffix("[x]") + kind in resource for kind in _NO_DATES)
+
+
+def _span(resource: dict[str, Any], paths: Iterable[str], year_max: int) -> tuple[str, str] | None:
+    spans = [span for path in paths for value in values_at(resource, path) for span in _spans(value, year_max)]
+    return (min(first for first, _ in spans), max(last for _, last in spans)) if spans else None
+
+
+def _spans(value: Any, year_max: int) -> Iterator[tuple[str, str]]:
+    """Yield the days of a date, a Period or a Timing."""
+    if isinstance(value, str):
+        if found := _days(value, year_max):
+            yield found
+    elif isinstance(value, dict):
+        start, end = (_days(value.get(name), year_max) for name in ("start", "end"))
+        if start or end:
+            yield start[0] if start else FIRST_DAY, end[1] if end else LAST_DAY
+        for event in values_at(value, "event"):
+            yield from _spans(event, year_max)
+        for bounds in values_at(value, "repeat.boundsPeriod"):
+            yield from _spans(bounds, year_max)
+
+
+def _days(text: Any, year_max: int) -> tuple[str, str] | None:
+    """Return the first and the last day of a year, a month, a day or a moment; of a moment, the day where it was."""
+    if not isinstance(text, str) or text[10:11] not in ("", "T", " "):
+        return None
+    parts = text[:10].split("-")
+    if [len(part) for part in parts] != [4, 2, 2][: len(parts)] or not all(
+        p.isascii() and p.isdecimal() for p in parts
+    ):
+        return None
+    year, month, day = (*map(int, parts), 0, 0)[:3]
+    if not YEAR_MIN <= year <= year_max:
+        return None
+    try:
+        first = date(year, month if len(parts) > 1 else 1, day if len(parts) > 2 else 1)
+    except ValueError:
+        return None
+    if len(parts) == 3:
+        return first.isoformat(), first.isoformat()
+    last_month = month or 12
+    return first.isoformat(), date(year, last_month, monthrange(year, last_month)[1]).isoformat()
+
+
 # --- Categories -------------------------------------------------------------------------------------------------------
 # A resource's own codings count first, then its LOINC codes, and then its type.
 
@@ -258,7 +379,10 @@ _LOINC_OF = {
     "vital-signs": "8716-3 85353-1 9279-1 8867-4 2708-6 8310-5 8302-2 9843-4 29463-7 39156-5 85354-9 8480-6 "
     "8462-4 8478-0",
 }
-_BY_LOINC = {code: name for table in (REPORTS, _LOINC_OF) for name, codes in table.items() for code in codes.split()}
+# LOINC codes of reports whose type does not tell their category. ``scripts/make_loinc_types.py`` writes the file.
+_REPORTS: dict[str, list[str]] = json.loads(Path(__file__).with_name("loinc_types.json").read_bytes())["reports"]
+_BY_LOINC = {code: name for name, lines in _REPORTS.items() for line in lines for code in line.split()}
+_BY_LOINC |= {code: name for name, codes in _LOINC_OF.items() for code in codes.split()}
 _BY_LOINC |= {category.code: name for name, category in CATEGORIES.items() if category.system == LOINC}
 
 # Words for human genetic tests and their results, in English, German and the Romance languages. "By Molecular genetics
@@ -341,7 +465,7 @@ def _by_codings(resource: dict[str, Any]) -> tuple[set[str], str]:
     measured = {name for code in _measured(resource) if (name := _BY_LOINC.get(code))}
     if kind in _SAID_BY_CODING:
         default = _SAID_BY_CODING[kind]
-        found = stated | (measured & REPORTS.keys() if stated else measured)
+        found = stated | (measured & _REPORTS.keys() if stated else measured)
     else:
         default = _SAID_BY_TYPE.get(kind, "document")
         found = stated | measured | (set() if default in _MAY_BE_ANYTHING else {default})

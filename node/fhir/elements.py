@@ -1,8 +1,7 @@
-"""Reads the elements of a FHIR resource strictly, and converts its dates and names to the ledger's and back.
+"""Knows the elements of FHIR R4: reads them, checks them by HL7's definitions, and writes errors as OperationOutcomes.
 
-The command line loads this module for every error, so it imports no tables.
-
-A reader takes each element that it knows. Any other element is refused by its path, and never skipped.
+It also converts FHIR's dates and names to the ledger's and back. The command line loads this module for every error, so
+the large table of elements is only read when a resource is checked.
 """
 
 import re
@@ -19,20 +18,58 @@ from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
-from node.fhir.r4_types import R4_TYPES
 from node.keys.did import is_did
 from storage.schema.codes import SENSITIVITIES, is_rule_mark, sensitivities_of
-
-# --- JOIN elements ----------------------------------------------------------------------------------------------------
+from storage.schema.record import YEAR_MIN
 
 T = TypeVar("T")
 
 
-# --- Elements ---------------------------------------------------------------------------------------------------------
+# --- Types of resources -----------------------------------------------------------------------------------------------
+
+
+class R4Type(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The elements of one resource type that name its patient, and that say when it happened.
+
+    ``participants`` may also name others than patients. ``written`` dates count if there is none that ``happened``.
+    """
+
+    subjects: tuple[str, ...] = ()
+    participants: tuple[str, ...] = ()
+    happened: tuple[str, ...] = ()
+    written: tuple[str, ...] = ()
+
+
+class _R4Types(msgspec.Struct):
+    """The file that ``scripts/make_fhir_types.py`` writes."""
+
+    types: dict[str, R4Type]
+
+
+R4_TYPES = msgspec.json.decode(Path(__file__).with_name("r4_types.json").read_bytes(), type=_R4Types).types
+_DATE_TYPES = ("", "DateTime", "Period", "Timing", "Instant", "Date")
+
+
+def values_at(resource: dict[str, Any], path: str) -> Iterator[Any]:
+    """Yield the values at a path of FHIR's definitions, such as ``reaction.onset``. ``[x]`` means any type of date."""
+    name, _, rest = path.partition(".")
+    names = [name.removesuffix("[x]") + kind for kind in _DATE_TYPES] if name.endswith("[x]") else [name]
+    for each in names:
+        value = resource.get(each)
+        for item in value if isinstance(value, list) else [value]:
+            if not rest and item is not None:
+                yield item
+            elif rest and isinstance(item, dict):
+                yield from values_at(item, rest)
+
+
+# --- Strict reading ---------------------------------------------------------------------------------------------------
+# A reader takes each element that it knows. Any other element is refused by its path, and never skipped.
 
 
 # Elements that may stand anywhere and mean nothing by themselves: names for people, and anchors within a resource.
 _FOR_PEOPLE = frozenset({"display", "id"})
+INVALID = "fhir.invalid"
 
 
 class FhirError(ValueError):
@@ -76,7 +113,7 @@ def once_each(pairs: Sequence[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) != len(pairs):
         names = [name for name, _ in pairs]
-        raise FhirError("fhir.invalid", next(name for name in names if names.count(name) > 1), "appears twice")
+        raise FhirError(INVALID, next(name for name in names if names.count(name) > 1), "appears twice")
     return found
 
 
@@ -95,13 +132,13 @@ class Element:
                 who may read is nobody to one system, and everybody to another.
         """
         if not isinstance(value, dict):
-            raise FhirError("fhir.invalid", path, "must be an object")
+            raise FhirError(INVALID, path, "must be an object")
         self.path = path
         self.left_out = left_out
         self._refused = refused
         empty = [name for name, each in value.items() if each is None or each in ("", [], {})]
         for name in empty:
-            self.refuse("fhir.invalid", f"{path}.{name}", "is empty; leave it out")
+            self.refuse(INVALID, f"{path}.{name}", "is empty; leave it out")
         self._named = value.keys() | _FOR_PEOPLE
         self._values = {str(name): each for name, each in value.items() if name not in (*_FOR_PEOPLE, *empty)}
 
@@ -140,7 +177,7 @@ class Element:
         # JSON can name half a character, which no encoding has.
         if value is None or (isinstance(value, str) and not any("\ud800" <= letter <= "\udfff" for letter in value)):
             return value
-        self.refuse("fhir.invalid", f"{self.path}.{name}", "must be a text")
+        self.refuse(INVALID, f"{self.path}.{name}", "must be a text")
         return None
 
     def take(self, name: str) -> Any:
@@ -156,7 +193,7 @@ class Element:
         """Take a repeated element, in order; empty if there is none."""
         values = self._values.pop(name, [])
         if not isinstance(values, list):
-            self.refuse("fhir.invalid", f"{self.path}.{name}", "must be a list")
+            self.refuse(INVALID, f"{self.path}.{name}", "must be a list")
             return []
         found = [self._within(each, f"{self.path}.{name}[{place}]") for place, each in enumerate(values)]
         return [each for each in found if each is not None]
@@ -204,6 +241,8 @@ def concept(system: str, code: str) -> dict[str, Any]:
 # --- Dates and times --------------------------------------------------------------------------------------------------
 
 
+FIRST_DAY, LAST_DAY = f"{YEAR_MIN}-01-01", "9999-12-31"
+"""Stand for the open start and the open end of a period."""
 _DATE = re.compile(r"(\d{4})(?:-(\d\d)(?:-(\d\d))?)?", re.ASCII)
 _EXACT = re.compile(r"(\d{4}-\d\d-\d\dT\d\d:\d\d)(:\d\d)?(?:\.(\d{1,9}))?(Z|[+-]\d\d:\d\d)", re.ASCII)
 _MOMENT = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d{1,9})?(Z|[+-]\d\d:\d\d)", re.ASCII)
@@ -225,7 +264,7 @@ def parse_day(text: str, path: str, *, is_end: bool) -> int:
         day = day or (monthrange(year, month)[1] if is_end else 1)
         date(year, month, day)
     except ValueError:
-        raise FhirError("fhir.invalid", path, "there is no such day") from None
+        raise FhirError(INVALID, path, "there is no such day") from None
     return year * 10_000 + month * 100 + day
 
 
@@ -248,9 +287,9 @@ def _seconds_of(text: str, path: str, *, is_end: bool) -> int:
         try:
             return int(datetime.fromisoformat(text).replace(microsecond=0).timestamp())
         except (ValueError, OverflowError):
-            raise FhirError("fhir.invalid", path, "there is no such time") from None
+            raise FhirError(INVALID, path, "there is no such time") from None
     if "T" in text:
-        raise FhirError("fhir.invalid", path, "this must have seconds and a time zone: 2026-11-03T10:00:00Z")
+        raise FhirError(INVALID, path, "this must have seconds and a time zone: 2026-11-03T10:00:00Z")
     day = parse_day(text, path, is_end=is_end)
     midnight = datetime(day // 10_000, day // 100 % 100, day % 100, tzinfo=UTC)
     return int(midnight.timestamp()) + (_DAY_S - 1 if is_end else 0)
@@ -376,20 +415,15 @@ def _tag(text: str, path: str) -> bytes:
     except ValueError:
         tag = b""
     if len(tag) != 16:
-        raise FhirError("fhir.invalid", path, "a tag must have 32 hexadecimal digits")
+        raise FhirError(INVALID, path, "a tag must have 32 hexadecimal digits")
     return tag
 
 
-# --- JOIN validation --------------------------------------------------------------------------------------------------
-# Checks resources by the definitions of FHIR R4, and writes refusals as OperationOutcomes.
-#
-# It checks the names and types of elements, required ones, codes, and the format of dates, by which records are filed. It
-# does not check profiles, rules in FHIRPath, or the formats of other texts.
-
-# --- Checking ---------------------------------------------------------------------------------------------------------
+# --- Validation -------------------------------------------------------------------------------------------------------
+# Checks the names and types of elements, required ones, codes, and the format of dates, by which records are filed.
+# Profiles, rules in FHIRPath, and the formats of other texts are not checked.
 
 
-INVALID = "fhir.invalid"
 FAULTS_MAX = 50
 _NUMBER: tuple[type, ...] = (int, float, Decimal)
 _KINDS: Mapping[str, tuple[tuple[type, ...], str]] = {
@@ -405,7 +439,10 @@ _CODES_NAMED_MAX = 12
 
 
 class _Definitions(msgspec.Struct):
-    """Elements by type and name, as ``1..* code observation-status``, and sets of codes by name."""
+    """Elements by type and name, as ``1..* code observation-status``, and sets of codes by name.
+
+    ``scripts/make_fhir_elements.py`` writes the file.
+    """
 
     types: dict[str, dict[str, str]]
     codes: dict[str, frozenset[str]]
@@ -534,7 +571,7 @@ def _wrong_code(code: str, codes: frozenset[str]) -> str:
     return f"{code[:64]} is not allowed; it must be {known}"
 
 
-# --- Refusals ---------------------------------------------------------------------------------------------------------
+# --- Errors as OperationOutcomes --------------------------------------------------------------------------------------
 
 
 _ISSUE_TYPES = {

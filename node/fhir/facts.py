@@ -1,7 +1,7 @@
-"""Reads what a FHIR R4 resource says about its own identity: its names, its subject matter and its version.
+"""Reads how a FHIR R4 resource relates to other records: what it refers to, what it is a part of, and what it is.
 
-``node.custody.record_identity`` compares these facts. It only tests texts for equality, so the node stores keyed
-digests in their place.
+The first sections follow references within a file. They replace references by record ids, and file parts as strictly as
+their wholes. The facts of a resource are its names, its subject matter and its version. Its title comes last.
 """
 
 import json
@@ -21,13 +21,10 @@ import msgspec
 from msgspec import structs
 
 from node.fhir.classification import PEOPLE_AND_PLACES, Classification, in_order, is_withdrawn
-from node.fhir.clinical_dates import values_at
+from node.fhir.elements import values_at
 from node.fhir.file_formats import is_markup, parse_resource, resource_in_xml
 from storage.schema.codes import CONFIDENTIALITY
 from storage.schema.things import Thing
-
-# --- JOIN references --------------------------------------------------------------------------------------------------
-# Follows references between resources: replaces them by record ids, and files parts as strictly as their wholes.
 
 # --- References between records ---------------------------------------------------------------------------------------
 
@@ -276,7 +273,10 @@ def referred_first(resources: Sequence[Named]) -> Iterator[int]:
                 path.append((following, iter(links[following])))
 
 
-# --- JOIN facts -------------------------------------------------------------------------------------------------------
+# --- Facts ------------------------------------------------------------------------------------------------------------
+# ``node.custody.record_identity`` compares these facts. It only tests texts for equality, so the node stores keyed
+# digests in their place.
+
 
 Json = dict[str, Any]
 Order = Literal["newer", "older", ""]

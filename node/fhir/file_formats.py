@@ -13,8 +13,7 @@ from xml.parsers import expat
 from xml.sax.saxutils import quoteattr
 from zipfile import BadZipFile, ZipFile
 
-from node.fhir.clinical_dates import FIRST_DAY
-from node.fhir.elements import URI_SYSTEM, FhirError, once_each
+from node.fhir.elements import FIRST_DAY, URI_SYSTEM, FhirError, once_each
 from storage.schema.codes import CATEGORIES, SENSITIVITIES, labels_including
 
 # --- Resources in files -----------------------------------------------------------------------------------------------

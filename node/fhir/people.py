@@ -13,9 +13,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from node.fhir.clinical_dates import values_at
-from node.fhir.elements import FhirError
-from node.fhir.r4_types import R4_TYPES
+from node.fhir.elements import R4_TYPES, FhirError, values_at
 
 # --- Whom a resource is about -----------------------------------------------------------------------------------------
 

@@ -11,8 +11,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from node.fhir.clinical_dates import values_at
-from node.fhir.elements import URI_SYSTEM, FhirError, parse_span_ms
+from node.fhir.elements import URI_SYSTEM, FhirError, parse_span_ms, values_at
 
 # --- Consents and trails ----------------------------------------------------------------------------------------------
 

@@ -643,7 +643,7 @@ def _index() -> dict[str, list[tuple[str, list[tuple[_Phrase, str]]]]]:
 # These codes of diagnoses, procedures and tests show a topic if a system sends no names.
 #
 # ICD-10-CM and ICD-9-CM (US National Center for Health Statistics), and ICD-10-PCS, HCPCS Level II and MS-DRG (US
-# Centers for Medicare & Medicaid Services) are in the public domain. ``loinc_types`` has the licence of LOINC's codes.
+# Centers for Medicare & Medicaid Services) are in the public domain. ``loinc_types.json`` has LOINC's licence.
 # SNOMED CT, RxNorm, CPT and ATC have licences of their own, so their codes are left out.
 #
 # An entry is the beginning of a code without its point, or a range of beginnings. ``?`` is any character.

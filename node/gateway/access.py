@@ -16,8 +16,7 @@ from starlette.responses import Response
 from node.api.problems import FHIR_MEDIA_TYPE, ProblemError
 from node.custody.encryption import BlobError, decrypt_stream
 from node.fhir.classification import is_withdrawn
-from node.fhir.clinical_dates import values_at
-from node.fhir.elements import FhirError, operation_outcome
+from node.fhir.elements import FhirError, operation_outcome, values_at
 from node.fhir.search import ADDED, DATES, DOCUMENT, TOKENS, Timing, dates_of
 from node.gateway.people import Patient, find_patient, patient_of, searched_patient
 from node.gateway.requests import (

@@ -15,11 +15,19 @@ from starlette.responses import Response
 
 from node.api.problems import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, words_of
 from node.fhir.classification import is_withdrawn
-from node.fhir.clinical_dates import values_at
-from node.fhir.elements import FAULTS_MAX, URI_SYSTEM, FhirError, faults_in, once_each, operation_outcome, without_empty
+from node.fhir.elements import (
+    FAULTS_MAX,
+    R4_TYPES,
+    URI_SYSTEM,
+    FhirError,
+    faults_in,
+    once_each,
+    operation_outcome,
+    values_at,
+    without_empty,
+)
 from node.fhir.facts import RECORD_URN, without_version
 from node.fhir.file_formats import as_utf8
-from node.fhir.r4_types import R4_TYPES
 from node.fhir.search import PAGE
 from node.gateway.supported import PAGE_LENGTH, PAGE_LENGTH_MAX, SUPPORTED
 from node.gateway.token_socket import Answer, TokenSocket, refusal

@@ -8,7 +8,7 @@ from starlette.responses import Response
 
 from node.api.problems import ProblemError
 from node.fhir.classification import PEOPLE_AND_PLACES
-from node.fhir.r4_types import R4_TYPES
+from node.fhir.elements import R4_TYPES
 from node.fhir.search import ADDED, DATES, DOCUMENT, PAGE, TOKENS
 from storage.schema.record import REGISTERED_MAX
 

@@ -12,9 +12,10 @@ from node.contracts.access import why_withheld
 from node.contracts.entries import ACCESSES, CONSENTS, RECORDS, AccessEntry, RecordEntry
 from node.contracts.protocol import version_in_force
 from node.contracts.record_state import load_versions
-from node.custody.access import NOT_LOGGED, CustodianUnreachableError, WithheldError
-from node.custody.custodian import Found, OpenedRead, SearchRequest
+from node.custody.access import NOT_LOGGED, CustodianUnreachableError, OpenedRead
+from node.custody.custodian import WithheldError
 from node.custody.encryption import RECORD_VERSION, Release, SealError, open_data_key
+from node.custody.record_search import Found, SearchRequest
 from node.custody.threads import in_thread
 from node.execution.quotas import Asker, room_for_refusals
 from node.fhir.elements import FhirError

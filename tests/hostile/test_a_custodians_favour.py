@@ -4,7 +4,7 @@ import pytest
 
 from cli.client import Json
 from cli.command import CliError, Exit
-from node.custody.custodian import KEY_SERVICE, ReleasedKey
+from node.custody.access import KEY_SERVICE, ReleasedKey
 from node.custody.encryption import Location, seal_pointer
 from node.keys.keyfile import load_key_file
 from storage.schema.access import RequestAccess

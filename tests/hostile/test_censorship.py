@@ -6,7 +6,8 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from node.custody.custodian import KEY_ANSWER, KEY_SERVICE, KeyRequest, Withheld
+from node.custody.access import KEY_ANSWER, KEY_SERVICE, KeyRequest
+from node.custody.custodian import Withheld
 from storage.schema.codec import encode, parse_typed_id
 from storage.schema.consent import Revoke
 from storage.schema.receipt import Proven

@@ -6,20 +6,17 @@ from dataclasses import dataclass
 import pytest
 
 from cli.client import Json
-from node.custody.custodian import (
+from node.custody.access import (
     CONTENT_ANSWER,
     CONTENT_SERVICE,
     KEY_ANSWER,
     KEY_SERVICE,
-    LABEL_ANSWER,
-    LABEL_SERVICE,
-    Chunk,
     ContentRequest,
     KeyRequest,
-    LabelRequest,
     ReleasedKey,
-    Withheld,
 )
+from node.custody.custodian import Chunk, Withheld
+from node.custody.labels import LABEL_ANSWER, LABEL_SERVICE, LabelRequest
 from storage.schema.access import AccessPermitted, AccessServed, RequestAccess
 from storage.schema.codec import encode, parse_typed_id
 from storage.schema.consent import Grant, Revoke

@@ -18,7 +18,7 @@ from node.contracts.entries import PEOPLE, RECORDS, Patient
 from node.contracts.record_state import load_versions
 from node.custody.deposits import is_withdrawal
 from node.custody.held_records import load_links, read_details
-from node.custody.label_keys import tags_of
+from node.custody.labels import tags_of
 from node.keys.did import encode_did
 from storage.schema.codec import parse_typed_id, typed_id
 from storage.schema.consent import Exclude

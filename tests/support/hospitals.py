@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from node.contracts.entries import RECORDS
-from node.custody.access import WithheldError
-from node.custody.custodian import ReleasedKey
+from node.custody.access import ReleasedKey
+from node.custody.custodian import WithheldError
 from node.custody.deposits import About
 from node.custody.encryption import Release, decrypt_stream, open_data_key
 from node.custody.erasure import Erasures, Retention

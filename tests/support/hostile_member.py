@@ -12,7 +12,7 @@ import trio
 
 from consensus.pbft.state import MESSAGE, Message
 from consensus.votes import Vote
-from node.custody.custodian import CONTENT_SERVICE, KEY_SERVICE
+from node.custody.access import CONTENT_SERVICE, KEY_SERVICE
 from node.network.host import Network
 from node.network.peers import MIB, NetworkLimits, Peer, PeerStatus, RequestError, RequestRefusedError
 from node.network.transport import STREAM_ENDS, quiet_library_logs

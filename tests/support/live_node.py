@@ -22,8 +22,7 @@ from node.custody.deposits import Deposits
 from node.custody.filing_plan import KnownRecords
 from node.custody.held_records import HeldRecords, Inspection, Wholes
 from node.custody.key_boxes import KeyBoxes, KeyBoxStore
-from node.custody.label_keys import LabelKeys
-from node.custody.labels import Labels
+from node.custody.labels import LabelKeys, Labels
 from node.custody.patient_names import LinkedFiles, PatientNames, PatientNumbers, PatientSearch, SearchNotes
 from node.custody.record_search import Catalogue, Listings
 from node.custody.staff import Staff

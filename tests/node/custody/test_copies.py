@@ -5,8 +5,7 @@ import pytest
 import trio
 
 import node.custody.copies
-from node.custody.copies import CopyError
-from node.custody.custodian import COPY_ANSWER, COPY_REQUEST, CopiedKey
+from node.custody.copies import COPY_ANSWER, COPY_REQUEST, CopiedKey, CopyError
 from node.custody.vault import DataKey
 from storage.schema.codec import encode
 from storage.schema.consent import Period

@@ -8,7 +8,7 @@ import pytest
 
 from node.contracts.entries import RECORDS
 from node.contracts.record_state import KINDS
-from node.custody.access import WithheldError
+from node.custody.custodian import WithheldError
 from node.custody.deposits import About
 from storage.schema.access import RequestAccess
 from storage.schema.codes import SENSITIVITIES

@@ -6,9 +6,9 @@ import trio.testing
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from node.custody.access import CustodianUnreachableError, WithheldError
+from node.custody.access import CONTENT_ANSWER, KEY_ANSWER, CustodianUnreachableError, KeyRequest
 from node.custody.copies import CopyError
-from node.custody.custodian import CONTENT_ANSWER, KEY_ANSWER, KeyRequest, Withheld
+from node.custody.custodian import Withheld, WithheldError
 from node.custody.deposits import About
 from node.custody.encryption import Location, seal_pointer
 from storage.schema.codec import encode

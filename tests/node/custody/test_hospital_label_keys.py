@@ -13,12 +13,22 @@ from node.contracts.access import read_request, standing_consents
 from node.contracts.entries import PEOPLE, RECORDS
 from node.contracts.policy import EMERGENCY, decide_as_holder
 from node.custody import encryption
-from node.custody.access import WithheldError
-from node.custody.custodian import LABEL_ANSWER, KeyRequest, LabelRequest
+from node.custody.access import KeyRequest
+from node.custody.custodian import WithheldError
 from node.custody.deposits import About
 from node.custody.filing_plan import PatientFile
-from node.custody.label_keys import TAGS_PER_LABEL, group_tags, hospital_key, is_hospital_key, mark_of, tags_of
-from node.custody.labels import LabelKeyError, key_numbers
+from node.custody.labels import (
+    LABEL_ANSWER,
+    TAGS_PER_LABEL,
+    LabelKeyError,
+    LabelRequest,
+    group_tags,
+    hospital_key,
+    is_hospital_key,
+    key_numbers,
+    mark_of,
+    tags_of,
+)
 from node.views.trail import audit
 from node.views.treatment import Treatment
 from storage.schema.access import RequestAccess

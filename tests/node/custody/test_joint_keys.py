@@ -7,10 +7,9 @@ from threading import Barrier
 import pytest
 import trio
 
-from node.contracts import access as permits
 from node.contracts.entries import ACCESSES, RECORDS
-from node.custody.access import WithheldError
-from node.custody.custodian import CONTENTS_BYTES_MAX, KeysRequest, OpenedRead, ReleasedKeys
+from node.custody.access import CONTENTS_BYTES_MAX, KeysRequest, OpenedRead, ReleasedKeys
+from node.custody.custodian import WithheldError
 from node.custody.deposits import About
 from node.custody.encryption import Release, decrypt_stream, open_data_key, open_descriptions
 from storage.schema.access import RequestReads
@@ -170,7 +169,7 @@ async def test_a_slow_vault_is_asked_for_several_records_at_once(ward: Ward, mon
 
 
 async def test_what_one_call_cannot_decide_is_served_by_several(ward: Ward, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(permits, "PROVISIONS_PER_MEMBER_MAX", 3)
+    monkeypatch.setattr("node.contracts.access.PROVISIONS_PER_MEMBER_MAX", 3)
     accesses = ward.ask(*ward.records)
     ward.grant()
 

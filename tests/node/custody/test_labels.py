@@ -5,8 +5,7 @@ import trio
 
 from node.contracts.entries import RECORDS
 from node.custody.deposits import About
-from node.custody.label_keys import tag_of
-from node.custody.labels import LabelKeyError
+from node.custody.labels import LabelKeyError, tag_of
 from storage.schema.codec import encode
 from storage.schema.consent import EndExclusion, Exclude
 from storage.schema.people import Delegate

@@ -5,8 +5,8 @@ from collections.abc import Callable
 import pytest
 import trio
 
-from node.custody.copies import CopyError
-from node.custody.custodian import COPY_ANSWER, COPY_REQUEST, CopyRequest, Withheld
+from node.custody.copies import COPY_ANSWER, COPY_REQUEST, CopyError, CopyRequest
+from node.custody.custodian import Withheld
 from node.custody.held_records import Findings
 from node.custody.vault import DataKey
 from storage.schema.codec import encode

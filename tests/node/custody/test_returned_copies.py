@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 import node.custody.copies
-from node.custody.access import WithheldError
+from node.custody.access import KeyRequest
 from node.custody.copies import CopyError
-from node.custody.custodian import KeyRequest
+from node.custody.custodian import WithheldError
 from node.views.record import show_erasure, show_record
 from node.views.trail import audit
 from storage.schema.access import ServeAccess

@@ -6,8 +6,8 @@ import trio
 import trio.testing
 
 from node.contracts.entries import ACCESSES
-from node.custody.access import WithheldError
-from node.custody.custodian import KEY_ANSWER, KeyRequest, ReleasedKey, Withheld
+from node.custody.access import KEY_ANSWER, KeyRequest, ReleasedKey
+from node.custody.custodian import Withheld, WithheldError
 from node.custody.encryption import BlobChangedError, SealError, open_data_key
 from node.custody.vault import PIECE_BYTES
 from node.mempool import Mempool

@@ -4,9 +4,8 @@ from typing import Any
 
 import pytest
 
-from node.custody.access import WithheldError
-from node.custody.copies import CopyError
-from node.custody.custodian import COPY_ANSWER, CopyRequest, Withheld
+from node.custody.copies import COPY_ANSWER, CopyError, CopyRequest
+from node.custody.custodian import Withheld, WithheldError
 from node.custody.deposits import About
 from node.views.access import check_consent
 from storage.schema.access import RequestAccess

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.custody.access import ReleaseError, WithheldError
-from node.custody.custodian import KeyRequest
+from node.custody.access import KeyRequest, ReleaseError
+from node.custody.custodian import WithheldError
 from node.custody.deposits import About
 from storage.schema.people import Delegate, RevokePractitioner
 from storage.schema.record import HoldRecord, release_preimage

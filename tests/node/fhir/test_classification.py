@@ -7,11 +7,9 @@ import pytest
 from hypothesis import given, seed, settings
 from hypothesis import strategies as st
 
-from node.fhir.classification import LABEL_GUESSES, STRICTEST_FIRST, Classification, classify
-from node.fhir.clinical_dates import BEGUN, FIRST_DAY
-from node.fhir.elements import FhirError
+from node.fhir.classification import BEGUN, LABEL_GUESSES, STRICTEST_FIRST, Classification, classify
+from node.fhir.elements import FIRST_DAY, R4_TYPES, FhirError
 from node.fhir.people import PatientNames, numbers_named
-from node.fhir.r4_types import R4_TYPES
 from storage.schema.codes import CATEGORIES
 
 V2_0074 = "http://terminology.hl7.org/CodeSystem/v2-0074"

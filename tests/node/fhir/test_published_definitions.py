@@ -5,11 +5,9 @@ from typing import Any
 
 import pytest
 
-from node.fhir.classification import PEOPLE_AND_PLACES, Classification, classify
-from node.fhir.clinical_dates import WRITTEN
-from node.fhir.elements import FhirError
+from node.fhir.classification import PEOPLE_AND_PLACES, WRITTEN, Classification, classify
+from node.fhir.elements import R4_TYPES, FhirError
 from node.fhir.people import PatientNames
-from node.fhir.r4_types import R4_TYPES
 from tests.support import r4_definitions
 
 DEFINITIONS: dict[str, dict[str, Any]] = json.loads(r4_definitions.TARGET.read_text())

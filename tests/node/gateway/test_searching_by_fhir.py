@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from node.custody import record_search
-from node.custody.custodian import SEARCH_ANSWER, SearchRequest
+from node.custody.record_search import SEARCH_ANSWER, SearchRequest
 from node.gateway import access
 from node.keys.did import parse_did
 from storage.schema.codec import encode, parse_typed_id

@@ -3,7 +3,8 @@
 import pytest
 
 from node.api.access import reading_problem
-from node.custody.access import CustodianUnreachableError, WithheldError
+from node.custody.access import CustodianUnreachableError
+from node.custody.custodian import WithheldError
 from node.logins.access import not_served
 from node.logins.messages import Failure
 from node.logins.routes import STATUSES, problem_of

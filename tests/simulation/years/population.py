@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 import trio
 
 from node.contracts.entries import RECORDS
-from node.custody.access import WithheldError
+from node.custody.custodian import WithheldError
 from node.custody.deposits import About
 from node.custody.encryption import Release
 from storage.schema.access import RequestAccess
