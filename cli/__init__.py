@@ -4,10 +4,11 @@
 ``access emergency`` is in ``emergency``. A group loads these only when they are used (``elsewhere`` in ``command``).
 docs/contributing.md lists these commands under "Where is what".
 
-Subjects: ``consent``, ``access``, ``emergency``, ``treatment``, ``record``, ``erasure``, ``people``, ``key``,
-``study``, ``product``, ``members``, ``trail``, ``own_log``, ``officer``, ``receipt``, ``ledger``.
-Operating a node: ``founding``, ``running``, ``doctor``, ``backup``, ``vault``, ``rekey``, ``reopening``.
+Subjects: ``consent``, ``access``, ``emergency``, ``treatment``, ``record``, ``people``, ``key``, ``study``,
+``product``, ``members``, ``trail``, ``own_log``, ``officer``, ``receipt``, ``ledger``.
+Operating a node: ``founding``, ``running``, ``doctor``, ``backup``, ``vault``, ``web``, ``mail``, ``reopening``.
 
 A command gets its ``session`` from ``options``, asks its node through ``client`` and ``lookup``, and returns an answer
-for ``output``. To change the ledger it calls ``writing``, which uses ``sending`` and the ``outbox``.
+or raises an error of ``command``. To change the ledger it calls ``writing``, which uses ``sending`` and the ``outbox``.
+``member_calls`` does this for calls that a member's officers sign.
 """

@@ -1,7 +1,6 @@
 """``caretrace backup``, ``restore`` and ``vault adopt``: prepares for the day on which a node's disk fails."""
 
 import os
-import secrets
 import shlex
 from collections.abc import Sequence
 from dataclasses import replace
@@ -9,16 +8,13 @@ from datetime import UTC, datetime
 from importlib import import_module
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 import click
 
-from cli.access import fetch_copy
-from cli.client import Json, part_of, report_of
 from cli.command import Answer, CliError, Exit, Noun, Progress, Verb, facts, table, usage_error
-from cli.home import as_owner, as_owner_of_backups, home_option, load_genesis, running_pid
-from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase, passphrase, reading
-from cli.session import Session, home_of
+from cli.home import as_owner, as_owner_of_backups, home_option, load_genesis
+from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase, passphrase
+from cli.session import home_of
 from cli.times import SINCE
 from cli.wallet import Passphrases
 from node.backup.archive import create_key, load_key, parse_recipient
@@ -30,10 +26,8 @@ from node.backup.backups import verify as verify_sets
 from node.backup.sets import BackupError, Backups, restored_file, write_note
 from node.config import Config, Home, load_config
 from node.custody.vault import Folder, Vault, mounts_of
-from node.keys.keyfile import KeyFile, WrongPassphraseError, load_key_file, seal_anew
+from node.keys.keyfile import KeyFile, load_key_file
 from node.keys.private_file import write_private
-
-# --- JOIN backup ------------------------------------------------------------------------------------------------------
 
 # --- Backups and restoration ------------------------------------------------------------------------------------------
 
@@ -339,128 +333,3 @@ def _vault_of(home: Home, config: Config) -> Vault:
     mount.require()
     mount.path.mkdir(mode=0o700, parents=True, exist_ok=True)
     return Vault(Folder.of_others(mount.path))
-
-
-# --- JOIN vault -------------------------------------------------------------------------------------------------------
-# ``caretrace vault``: checks that a hospital still has all its records, and protects their keys from theft.
-
-# --- Checking ---------------------------------------------------------------------------------------------------------
-
-
-@click.group(cls=Noun, elsewhere={"adopt": "cli.backup:adopt"})
-def vault() -> None:
-    """The vault, where a node stores its encrypted records."""
-
-
-@vault.command(
-    "verify",
-    example="caretrace vault verify --node north\n"
-    "caretrace vault verify --backup /backup/vault --node north\n"
-    "caretrace vault verify --fetch --node north",
-)
-@click.option(
-    "--backup",
-    metavar="FOLDER",
-    type=INPUT_FOLDER,
-    help="Restore damaged or missing records from a backup, or from an earlier vault folder.",
-)
-@click.option("--fetch", is_flag=True, help="Fetch damaged or missing records from other members that have copies.")
-@reading
-def verify_vault(session: Session, backup: Path | None, fetch: bool) -> Answer:
-    """Open every record that should be here, and compare it with its registration.
-
-    The command reads and decrypts each record completely, without storing the content. Exit code 6 if any is damaged or
-    missing, with a list. The node serves no damaged records. Only complete and unchanged records are restored. If
-    --fetch is interrupted, run the command again.
-    """
-    query = f"?backup={quote(str(backup.resolve()))}" if backup else ""
-    report = report_of(session.node, f"/v1/vault/verify{query}", "opened", "records")
-    if "stopped" in report:
-        raise CliError("vault.unreachable", f"the vault cannot be used: {report['stopped']}")
-    damaged, restored = part_of(report, "damaged", list[Json]), part_of(report, "restored", list[str])
-    if fetch:
-        damaged, fetched = _fetch(session, damaged)
-        restored += fetched
-        report |= {"ok": not damaged, "damaged": damaged, "restored": restored}
-    rows = [[each.get("record"), each.get("code"), each.get("why")] for each in damaged]
-    text = facts([("ok", not damaged), ("records", report.get("records")), ("restored", ", ".join(restored) or None)])
-    if damaged:
-        text += "\n\n" + table(["DAMAGED", "CODE", "WHY"], rows, "")
-        text += "" if fetch else "\n\nto fetch records that other members also have: caretrace vault verify --fetch"
-    return Answer(report, text, exit_code=Exit.UNVERIFIED if damaged else Exit.OK)
-
-
-def _fetch(session: Session, damaged: list[Json]) -> tuple[list[Json], list[str]]:
-    """Fetch records again from other members; returns the missing ones with the reasons, and the restored ones."""
-    left, fetched = list[Json](), list[str]()
-    for number, each in enumerate(damaged, 1):
-        record, unit = part_of(each, "record", str), f"MiB of record {number} of {len(damaged)}"
-        try:
-            fetch_copy(session.node, record, session.timeout_s, anew=True, unit=unit)
-            fetched.append(record)
-        except CliError as error:
-            # If this node or its disk has failed, the next record would fail too.
-            if not error.code.startswith(("custodian.", "record.", "seal.")):
-                raise
-            left.append(each | {"why": f"{each.get('why')}; not fetched: {error.message}"})
-    return left, fetched
-
-
-# --- Sealing ----------------------------------------------------------------------------------------------------------
-
-
-_KEY_BYTES = 32
-
-
-@vault.command(
-    "seal",
-    example="caretrace vault seal --key /media/stick/north.unlock --home /var/lib/caretrace\n"
-    "caretrace vault seal --key /run/north.unlock --passphrase-file /etc/caretrace/passphrase",
-)
-@click.option("--key", "key", metavar="FILE", type=FILE, required=True, help="Where to write the new key.")
-@click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
-@passphrase
-def seal(key: Path, home: Path | None, passphrases: Passphrases) -> Answer:
-    """Seal a node's keys with a random key that is stored on another device.
-
-    Without this file nobody can open the node's keys, or any record on its disks. The node needs it at each start:
-    caretrace start --passphrase-file FILE. Keep a copy. If the command is interrupted, run it again.
-    """
-    place = home_of(home)
-    files = [load_key_file(place.key_file), *map(load_key_file, place.retired_key_files)]
-    if place.next_key_file.exists():
-        raise usage_error("new keys are waiting for this node: finish caretrace members rekey first")
-    if key.parent.stat().st_dev == place.key_file.parent.stat().st_dev:
-        raise usage_error(
-            f"{key} is on the same disk as the node's keys: a thief could open them", "use another device"
-        )
-    if key.exists():
-        fresh = Passphrases(key).of("the node")
-    else:
-        fresh = secrets.token_urlsafe(_KEY_BYTES).encode()
-        write_private(key, fresh + b"\n", replace=False)
-    for file in files:
-        _seal(place, file, fresh, passphrases)
-    fields: dict[str, object] = {"home": str(place.path), "key": str(key), "sealed": [file.path.name for file in files]}
-    fields["backup_needed"] = True
-    runs = "The running node is not affected. " if running_pid(place) else ""
-    after = f"{runs}Start it from now on with: --passphrase-file {key}"
-    after += f"\nMAKE A COPY OF {key}: nothing else opens the node's keys."
-    after += "\nMAKE A BACKUP NOW: caretrace backup create. Older backups open only with the old passphrase."
-    after += "\nKeep the old passphrase in a safe until they have expired."
-    return Answer(fields, f"{facts(fields.items())}\n\n{after}")
-
-
-def _seal(home: Home, file: KeyFile, fresh: bytes, passphrases: Passphrases) -> None:
-    """Seal one file, unless an interrupted command has already done it."""
-    if file.is_sealed:
-        try:
-            file.open_secrets(fresh)
-        except WrongPassphraseError:
-            pass
-        else:
-            return
-    # Only root may read the passphrase of a service.
-    opened = passphrases.open(file, "the node")
-    with as_owner(home.path):
-        seal_anew(file, opened, fresh)

@@ -1,5 +1,10 @@
-"""The base classes of all commands: an example in the help, ``--json``, and one way to report errors."""
+"""What every command is made of: its base class, its errors, its answer, and the files that it reads.
 
+A command is a ``Verb`` in a group, a ``Noun``. It returns an ``Answer`` or raises a ``CliError``. ``Verb`` prints
+either as text, or as one object with ``--json``. ``options`` has the options that commands share.
+"""
+
+import codecs
 import errno
 import json
 import os
@@ -20,8 +25,8 @@ from typing import IO, Any, Self
 
 import click
 
-# --- JOIN errors ------------------------------------------------------------------------------------------------------
-# How a command fails: its exit code, and the form in which every error is shown.
+# --- Errors and exit codes --------------------------------------------------------------------------------------------
+
 
 _STANDARD_ERROR = 2
 
@@ -192,9 +197,6 @@ def user(uid: int) -> str:
         return str(uid)
 
 
-# --- JOIN output ------------------------------------------------------------------------------------------------------
-# What a command shows: its answer, as fields for programs and as text for people, and the progress of long work.
-
 # --- Answers ----------------------------------------------------------------------------------------------------------
 
 
@@ -286,66 +288,8 @@ def to_the_second(time: object) -> str:
     return str(time)[:19].replace("T", " ")
 
 
-# --- Progress ---------------------------------------------------------------------------------------------------------
+# --- Commands and groups ----------------------------------------------------------------------------------------------
 
-
-MIB = 1 << 20
-_EVERY_S = 0.1
-_WIDTH = 60
-
-
-class Progress:
-    """One line on standard error that is updated during the work, and removed at its end."""
-
-    def __init__(self, done: str, unit: str) -> None:
-        """Show ``fetched 3 of 9 MiB``: ``done`` is "fetched", and ``unit`` is "MiB"."""
-        self._done = done
-        self._unit = unit
-        self._told = 0.0
-
-    def __enter__(self) -> Self:
-        """Start without a line."""
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        """Remove the line."""
-        if self._told:
-            click.echo(f"\r{'':<{_WIDTH}}\r", nl=False, err=True)
-
-    def tell(self, count: int, of: int | None = None) -> None:
-        """Show how much is done, and of how much if that is known, at most several times a second."""
-        now = time.monotonic()
-        # For several things at once, the line shows how many are done.
-        is_alone = threading.current_thread() is threading.main_thread()
-        if is_alone and sys.stderr.isatty() and now - self._told >= _EVERY_S:
-            self._told = now
-            amount = str(count) if of is None else f"{count} of {of}"
-            click.echo(f"\r{f'{self._done} {amount} {self._unit}':<{_WIDTH}}", nl=False, err=True)
-
-
-class UploadedFile:
-    """A file that is being sent to a node; it shows how much of it was read."""
-
-    def __init__(self, file: IO[bytes], size_bytes: int, progress: Progress) -> None:
-        """Read from the file's current position."""
-        self._file = file
-        self._size_bytes = size_bytes
-        self._progress = progress
-        self._read_bytes = 0
-
-    def read(self, size_bytes: int = -1, /) -> bytes:
-        """Read the next piece."""
-        # For several small files, the line shows their number instead.
-        if self._size_bytes >= MIB:
-            self._progress.tell(self._read_bytes // MIB, self._size_bytes // MIB)
-        data = self._file.read(size_bytes)
-        self._read_bytes += len(data)
-        return data
-
-
-# --- JOIN command -----------------------------------------------------------------------------------------------------
 
 _HINTS = {
     "backup.database": "free some space if the node's disk is full, then run the command again; older backups stay",
@@ -521,3 +465,128 @@ def _failure(error: OSError) -> CliError:
     if isinstance(error, PermissionError) and path:
         hint = f"{whose(path)}, and you are {user(os.geteuid())}: run the command as its owner, or as root"
     return CliError("system.error", f"{error.strerror or type(error).__name__}{f': {path}' if path else ''}", hint=hint)
+
+
+# --- Progress ---------------------------------------------------------------------------------------------------------
+
+
+MIB = 1 << 20
+_EVERY_S = 0.1
+_WIDTH = 60
+
+
+class Progress:
+    """One line on standard error that is updated during the work, and removed at its end."""
+
+    def __init__(self, done: str, unit: str) -> None:
+        """Show ``fetched 3 of 9 MiB``: ``done`` is "fetched", and ``unit`` is "MiB"."""
+        self._done = done
+        self._unit = unit
+        self._told = 0.0
+
+    def __enter__(self) -> Self:
+        """Start without a line."""
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """Remove the line."""
+        if self._told:
+            click.echo(f"\r{'':<{_WIDTH}}\r", nl=False, err=True)
+
+    def tell(self, count: int, of: int | None = None) -> None:
+        """Show how much is done, and of how much if that is known, at most several times a second."""
+        now = time.monotonic()
+        # For several things at once, the line shows how many are done.
+        is_alone = threading.current_thread() is threading.main_thread()
+        if is_alone and sys.stderr.isatty() and now - self._told >= _EVERY_S:
+            self._told = now
+            amount = str(count) if of is None else f"{count} of {of}"
+            click.echo(f"\r{f'{self._done} {amount} {self._unit}':<{_WIDTH}}", nl=False, err=True)
+
+
+class UploadedFile:
+    """A file that is being sent to a node; it shows how much of it was read."""
+
+    def __init__(self, file: IO[bytes], size_bytes: int, progress: Progress) -> None:
+        """Read from the file's current position."""
+        self._file = file
+        self._size_bytes = size_bytes
+        self._progress = progress
+        self._read_bytes = 0
+
+    def read(self, size_bytes: int = -1, /) -> bytes:
+        """Read the next piece."""
+        # For several small files, the line shows their number instead.
+        if self._size_bytes >= MIB:
+            self._progress.tell(self._read_bytes // MIB, self._size_bytes // MIB)
+        data = self._file.read(size_bytes)
+        self._read_bytes += len(data)
+        return data
+
+
+# --- Files that people give to a command ------------------------------------------------------------------------------
+
+
+# UTF-32 first: its little-endian mark begins with that of UTF-16.
+_MARKS = (
+    (codecs.BOM_UTF32_LE, "utf-32"),
+    (codecs.BOM_UTF32_BE, "utf-32"),
+    (codecs.BOM_UTF8, "utf-8-sig"),
+    (codecs.BOM_UTF16_LE, "utf-16"),
+    (codecs.BOM_UTF16_BE, "utf-16"),
+)
+_PROGRAMS = {
+    b"PK\x03\x04": "a workbook (xlsx, ods) or another archive",
+    b"\xd0\xcf\x11\xe0": "a workbook of an old Excel (xls)",
+    b"%PDF": "a PDF",
+}
+
+
+def read_input(path: Path, size_bytes_max: int) -> bytes:
+    """Read a file, at most one byte more than its limit, so that the caller notices that it is too long.
+
+    Raises:
+        OSError: it cannot be read.
+    """
+    with path.open("rb") as file:
+        return file.read(size_bytes_max + 1)
+
+
+def read_text(path: Path, size_bytes_max: int) -> str:
+    """Read a text file in the encoding in which it was saved: UTF-8, UTF-16, or the code page of an old program.
+
+    A code page is read as Latin-1: ASCII is correct then, and no byte of other characters is lost.
+
+    Raises:
+        CliError: it is too large, or not a text.
+        OSError: it cannot be read.
+    """
+    data = read_input(path, size_bytes_max)
+    if len(data) > size_bytes_max:
+        raise _unreadable(path, f"larger than {size_bytes_max >> 20} MiB", "split it into several files")
+    for start, what in _PROGRAMS.items():
+        if data.startswith(start):
+            raise _unreadable(path, what, "in Excel or LibreOffice choose Save As, then CSV UTF-8 or Unicode text")
+    try:
+        return data.decode(_encoding(data))
+    except UnicodeDecodeError:
+        if b"\0" in data:
+            raise _unreadable(path, "not a text", "save it as CSV UTF-8") from None
+        return data.decode("latin-1")
+
+
+def _encoding(data: bytes) -> str:
+    for mark, encoding in _MARKS:
+        if data.startswith(mark):
+            return encoding
+    # UTF-16 without a mark is recognised by the zeros beside its ASCII characters.
+    for encoding, zeros in (("utf-16-le", data[1::2]), ("utf-16-be", data[::2])):
+        if len(zeros) < 2 * zeros.count(0):
+            return encoding
+    return "utf-8"
+
+
+def _unreadable(path: Path, what: str, hint: str) -> CliError:
+    return CliError("list.unreadable", f"{path.name} is {what}", hint=hint)

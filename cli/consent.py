@@ -1,4 +1,4 @@
-"""``caretrace consent``: grants, exclusions, care teams, and requests for a consent.
+"""``caretrace consent`` and ``access ask``: grants, exclusions, care teams, requests, and consents from FHIR documents.
 
 ``provisions`` has the options that describe a consent.
 """
@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 from urllib.parse import quote
 
 import click
@@ -21,7 +21,19 @@ import msgspec
 from msgspec import structs
 
 from cli.client import Hex, Json, part_of
-from cli.command import Answer, CliError, Noun, Verb, facts, rfc3339, short, table, to_the_second, usage_error
+from cli.command import (
+    Answer,
+    CliError,
+    Noun,
+    Verb,
+    facts,
+    read_input,
+    rfc3339,
+    short,
+    table,
+    to_the_second,
+    usage_error,
+)
 from cli.lookup import (
     actor,
     fetch_all,
@@ -42,8 +54,6 @@ from cli.session import Session
 from cli.times import END
 from cli.wallet import Key, Wallet
 from cli.writing import CommittedTransaction, await_commit, write
-from node.fhir.consent import Stated, consent_in, read_consent, with_labels_meant
-from node.fhir.elements import FhirError, Names, once_each
 from node.keys.did import encode_did, parse_did
 from storage.schema.codes import PLACEHOLDERS, Effect, is_rule_mark, labels_meant, placeholder
 from storage.schema.consent import (
@@ -66,7 +76,9 @@ from storage.schema.consent import (
 )
 from storage.schema.things import Thing, consent_or_exclusion
 
-# --- JOIN consent -----------------------------------------------------------------------------------------------------
+if TYPE_CHECKING:
+    from node.fhir.consent import Stated
+    from node.fhir.elements import FhirError
 
 # --- Grants and exclusions --------------------------------------------------------------------------------------------
 
@@ -83,9 +95,7 @@ class _Consent(msgspec.Struct):
     cls=Noun,
     elsewhere={
         "follow": "cli.people:follow",
-        "import": "cli.consent:import_consent",
         "research": "cli.study:research",
-        "try": "cli.consent:try_draft",
     },
 )
 def consent() -> None:
@@ -717,10 +727,7 @@ def _answered(request: str, committed: CommittedTransaction) -> dict[str, Any]:
     return {"request": request, "answer": "granted" if granted else "declined", "consent": consent}
 
 
-# --- JOIN consent_import ----------------------------------------------------------------------------------------------
-# ``caretrace consent import`` and ``try``: reads a consent from a FHIR document, and tries a draft on past reads.
-
-# --- Importing a document ---------------------------------------------------------------------------------------------
+# --- Importing a FHIR Consent -----------------------------------------------------------------------------------------
 
 
 _FILE_BYTES_MAX = 1 << 20
@@ -748,7 +755,7 @@ def _documented(function: Callable[..., Any]) -> Callable[..., Any]:
     return references(rules_only(purposes(function)))
 
 
-def _hint(error: FhirError) -> str | None:
+def _hint(error: "FhirError") -> str | None:
     return {
         "fhir.more_than_rules": "keep the document, and give --rules-only",
         "fhir.unknown_reference": "say who it is, for example --refer Patient/17=pia --refer Organization/3=south",
@@ -758,16 +765,19 @@ def _hint(error: FhirError) -> str | None:
 
 def _read_document(
     session: Session, file: Path, references: Sequence[str], purposes: Sequence[str], *, rules_only: bool
-) -> Stated:
+) -> "Stated":
     """Read a FHIR Consent from a file; ``purposes`` apply to permissions without a purpose.
 
     Raises:
         CliError: it is not JSON, has an unknown reference, or contains more than rules.
         FhirError: it contains something that CareTrace cannot enforce.
     """
+    # Imported late: only documents need FHIR.
+    from node.fhir.consent import consent_in, read_consent, with_labels_meant
+    from node.fhir.elements import FhirError, Names, once_each
+
     try:
-        with file.open("rb") as content:
-            data = content.read(_FILE_BYTES_MAX + 1)
+        data = read_input(file, _FILE_BYTES_MAX)
         resource = json.loads(data if len(data) <= _FILE_BYTES_MAX else b"", object_pairs_hook=once_each)
     except FhirError:
         raise
@@ -809,8 +819,10 @@ def _read_document(
     )
 
 
-def _refusal(reasons: Sequence[FhirError]) -> CliError:
+def _refusal(reasons: Sequence["FhirError"]) -> CliError:
     """Return all faults of a document as one error, with the first fault's code and element."""
+    from node.fhir.elements import FhirError
+
     error = FhirError.all_of(reasons)
     said = [{"code": each.code, "field": each.field, "message": str(each)} for each in error.reasons]
     hints = dict.fromkeys(hint for each in error.reasons if (hint := _hint(each)))
@@ -824,9 +836,8 @@ def _meant(session: Session, text: str) -> tuple[str, str]:
     return reference, ledger_name(session, name)
 
 
-@click.command(
+@consent.command(
     "import",
-    cls=Verb,
     example=(
         "caretrace consent import consent.json --refer Patient/17=pia --rules-only --node north\n"
         "caretrace consent show c-mfrgg --format fhir --node north > consent.json"
@@ -882,15 +893,14 @@ def _send_call(session: Session, key: Key, call: Grant | Exclude, more: dict[str
     return write(session, key, "consent.grant" if isinstance(call, Grant) else "consent.exclude", call, made)
 
 
-# --- Trying a draft ---------------------------------------------------------------------------------------------------
+# --- Trying a draft on past reads -------------------------------------------------------------------------------------
 
 
 _DECISIONS = {"permit": "would permit", "deny": "would refuse", "none": "says nothing"}
 
 
-@click.command(
+@consent.command(
     "try",
-    cls=Verb,
     example=(
         "caretrace consent try --patient pia --to south/physician --purpose TREAT --except PSY --node north\n"
         "caretrace consent try --exclude --patient pia --to south --node north\n"

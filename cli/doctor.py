@@ -18,18 +18,29 @@ from statistics import median
 from typing import Literal
 
 import click
+import msgspec
 
 from cli.client import Json
 from cli.command import Answer, CliError, Exit, Verb, rfc3339, table, user
 from cli.home import RETENTION_UNSET, SET_RETENTION, home_option, load_genesis, running_pid
 from cli.options import reading
-from cli.own_log import silent_sources
 from cli.running import check_membership, last_ending
 from cli.session import Session
-from node.config import ENVIRONMENT_PREFIX, BucketSettings, Config, ConfigError, Home, load_config, parse_multiaddr
+from node.config import (
+    ENVIRONMENT_PREFIX,
+    BucketSettings,
+    Config,
+    ConfigError,
+    Home,
+    LogSource,
+    load_config,
+    parse_multiaddr,
+)
 from node.custody.vault import mounts_of, why_no_writes, written_folders
 from node.keys.keyfile import KeyFileError, KeyFileNotPrivateError, load_key_file
 from node.mail.messages import MailError, MailServer
+from node.own_log.intake import SOURCES
+from node.own_log.lines import SourceState
 from storage.schema.codec import DecodeError
 from storage.schema.members import decode_addresses
 from storage.schema.protocol import FIRST_PROGRAMS, how_to_support
@@ -414,3 +425,49 @@ def _dials(host: str, port: int) -> bool:
             return True
     except OSError:
         return False
+
+
+# --- The sources of the access log ------------------------------------------------------------------------------------
+
+
+SILENT_HOURS, SILENT_HOURS_OF_TABLES = 3, 27
+_HOUR_MS = 3_600_000
+
+
+class _Sources(msgspec.Struct):
+    sources: list[SourceState]
+
+
+Check = tuple[Literal["good", "doubtful", "bad"], str, str]
+"""A state, what was found, and what to try."""
+
+
+def silent_sources(session: Session) -> Iterator[Check]:
+    """Check that the sources in the settings still deliver, and that the node takes their events."""
+    config = load_config(session.home, os.environ)
+    try:
+        states = session.node.get(SOURCES, _Sources).sources
+    except CliError as error:
+        if error.code != "http.no_such_path":  # The node still runs an earlier release.
+            yield "bad", str(error), "see the node's log, and docs/operating/repair.md"
+        return
+    yield from check_sources(config, states, round(time.time() * 1000))
+
+
+def check_sources(config: Config, states: Sequence[SourceState], now_ms: int) -> Iterator[Check]:
+    """Judge each source that has settings, and each program that has sent events."""
+    known, page = {each.name: each for each in states}, "docs/operating/access-log.md"
+    for name in sorted(config.log_sources.keys() | (config.gateway.programs.keys() & known.keys())):
+        settings, state = config.log_sources.get(name, LogSource()), known.get(name)
+        usual = SILENT_HOURS_OF_TABLES if settings.columns else SILENT_HOURS
+        hours = usual if settings.silent_hours is None else settings.silent_hours
+        if state and state.refused_ms and now_ms - state.refused_ms < 24 * _HOUR_MS:
+            found = f"an event of {name} was refused at {rfc3339(state.refused_ms)} ({state.refused} so far)"
+            yield "doubtful", f"{found}: {state.refusal}", f"patients do not see these accesses: {page}"
+        if state is None or state.delivered_ms is None:
+            yield "doubtful", f"{name} has not delivered any access yet", f"see {page}"
+        elif hours and now_ms - state.delivered_ms > hours * _HOUR_MS:
+            found = f"{name} has been silent for {(now_ms - state.delivered_ms) // _HOUR_MS} hours"
+            yield "doubtful", found, "check that system and the gateway; if this is normal, raise its silent_hours"
+        else:
+            yield "good", f"{name} last delivered at {rfc3339(state.delivered_ms)}", ""

@@ -42,8 +42,8 @@ from cli.provisions import category, purpose
 from cli.sealed_research import is_sealing, research_of
 from cli.sending import make_body
 from cli.session import Session
+from cli.trail import TRANSACTIONS, VerifiedTrail, fetch_receipt, verify_trail
 from cli.trail_forms import FIELDS, as_csv, as_spreadsheet, whole_trail
-from cli.trail_proof import TRANSACTIONS, VerifiedTrail, fetch_receipt, verify_trail
 from cli.wallet import Key
 from cli.writing import CommittedTransaction, await_commit, commit
 from node.keys.did import encode_did, parse_did

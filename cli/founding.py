@@ -16,7 +16,7 @@ import click
 import msgspec
 
 from cli.client import Hex, part_of
-from cli.command import Answer, CliError, Noun, Verb, facts, rfc3339, table, usage_error
+from cli.command import Answer, CliError, Noun, Verb, facts, read_input, rfc3339, table, usage_error
 from cli.home import (
     RETENTION_UNSET,
     SET_RETENTION,
@@ -30,7 +30,6 @@ from cli.home import (
     require_member_name,
     set_retention,
 )
-from cli.input_file import read_input
 from cli.options import FILE, FOLDER, allow_fewer, any_case, engine, new_passphrase, passphrase, protocol, signing
 from cli.running import run_node
 from cli.session import Session, home_of

@@ -15,8 +15,7 @@ from typing import TYPE_CHECKING, Annotated, BinaryIO, Literal
 
 import msgspec
 
-from cli.command import CliError, Exit, usage_error, user
-from cli.input_file import read_input
+from cli.command import CliError, Exit, read_input, usage_error, user
 from node.config import Home, is_loopback, multiaddr, parse_config
 from node.keys.keyfile import KeyFile, create_key_file, load_key_file, new_secrets
 from node.keys.private_file import sync_folder, write_private

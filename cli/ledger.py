@@ -9,8 +9,7 @@ import click
 import msgspec
 
 from cli.client import Json, decode_answer, lines_of, part_of, report_of
-from cli.command import Answer, CliError, Exit, Noun, Progress, facts, printable, show, table, usage_error
-from cli.input_file import read_input
+from cli.command import Answer, CliError, Exit, Noun, Progress, facts, printable, read_input, show, table, usage_error
 from cli.lookup import find_transaction
 from cli.options import FILE, INPUT, INPUT_FOLDER, reading
 from cli.session import Session

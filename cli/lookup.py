@@ -1,4 +1,4 @@
-"""What commands of all subjects look up at their node: ids, people's names, whole lists, and proved entries."""
+"""What many commands look up at their node: ids, names, whole lists, proved entries, and who may still act."""
 
 import re
 import shlex
@@ -29,8 +29,6 @@ from storage.schema.receipt import (
     verify_state_receipt,
 )
 from storage.schema.things import Thing, thing_of
-
-# --- JOIN lookup ------------------------------------------------------------------------------------------------------
 
 # --- From what users type to ids --------------------------------------------------------------------------------------
 
@@ -291,8 +289,10 @@ def said_long_ago(time_ms: int, genesis: Genesis) -> str:
     )
 
 
-# --- JOIN still_acting ------------------------------------------------------------------------------------------------
-# Lists what others may still do after a patient ended something, and the command that ends each of these rights.
+# --- Who may still act ------------------------------------------------------------------------------------------------
+# A patient ends a consent, an exclusion or a delegation, or replaces a key. The commands in ``consent``, ``people`` and
+# ``key`` then list what others may still do, and the command that ends each of these rights.
+
 
 _Kind = Literal["consent", "exclusion"]
 _TO_END: dict[_Kind, str] = {"consent": "revoke", "exclusion": "end-exclusion"}

@@ -1,4 +1,7 @@
-"""The program ``caretrace``: finds the command, loads only its module, and reports errors without a traceback."""
+"""The program ``caretrace``: finds the command, loads only its module, and reports errors without a traceback.
+
+``version`` and ``completion`` are here, because they are about the program itself.
+"""
 
 import gc
 import json
@@ -10,7 +13,10 @@ from typing import Any
 
 import click
 
-from cli.command import CliError, Exit, Noun
+from cli.command import Answer, CliError, Exit, Noun, Verb, facts
+
+# --- The program ------------------------------------------------------------------------------------------------------
+
 
 COMMANDS = {
     "demo": "testnet.demo:demo",
@@ -25,14 +31,14 @@ COMMANDS = {
     "peers": "cli.running:peers",
     "doctor": "cli.doctor:doctor",
     "web": "cli.web:web",
-    "gateway": "cli.running:gateway",
+    "gateway": "cli.web:gateway",
     "members": "cli.members:members",
     "key": "cli.key:key",
     "patient": "cli.people:patient",
     "practitioner": "cli.people:practitioner",
     "staff": "cli.people:staff",
     "record": "cli.record:record",
-    "vault": "cli.backup:vault",
+    "vault": "cli.vault:vault",
     "consent": "cli.consent:consent",
     "treatment": "cli.treatment:treatment",
     "outbox": "cli.outbox:outbox",
@@ -48,8 +54,8 @@ COMMANDS = {
     "backup": "cli.backup:backup",
     "restore": "cli.backup:restore",
     "bench": "testnet.bench:bench",
-    "completion": "cli.about:completion",
-    "version": "cli.about:version",
+    "completion": "cli.main:completion",
+    "version": "cli.main:version",
 }
 """The module and name of each command, in the order of the help."""
 
@@ -167,6 +173,52 @@ def main() -> None:
     finally:
         # Else Python looks for garbage in all modules while it exits, which takes a fifth of a command's time.
         gc.freeze()
+
+
+# --- caretrace version and completion ---------------------------------------------------------------------------------
+
+
+@click.command(cls=Verb, example="caretrace version --json")
+def version() -> Answer:
+    """Show the versions of CareTrace and its main dependencies."""
+    # Imported late, because every command loads this file.
+    import platform
+    from importlib.metadata import version as version_of
+
+    from storage.merkle.list_tree import IS_COMPILED
+
+    fields = {
+        "version": version_of("caretrace"),
+        "python": platform.python_version(),
+        "pynacl": version_of("pynacl"),
+        "compiled": IS_COMPILED,
+    }
+    return Answer(fields, facts(fields.items()))
+
+
+_PROGRAM = "caretrace"
+_VARIABLE = "_CARETRACE_COMPLETE"
+
+
+@click.command(
+    cls=Verb,
+    example=(
+        'eval "$(caretrace completion bash)"          # in ~/.bashrc\n'
+        'eval "$(caretrace completion zsh)"           # in ~/.zshrc\n'
+        "caretrace completion fish | source           # in ~/.config/fish/config.fish"
+    ),
+)
+@click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
+@click.pass_context
+def completion(ctx: click.Context, shell: str) -> Answer:
+    """Print the completion script for a shell."""
+    from click.shell_completion import get_completion_class
+
+    kind = get_completion_class(shell)
+    assert kind is not None, "click completes all three shells"
+    root = ctx.find_root().command
+    script = kind(root, {}, _PROGRAM, _VARIABLE).source()
+    return Answer({"shell": shell, "script": script}, script)
 
 
 if __name__ == "__main__":

@@ -78,7 +78,7 @@ def _from(default: str) -> Callable[[Any], Any]:
 _SLOW = {name: {"timeout_s": 600.0} for name in ("unusual", "review", "breach")}
 
 
-@click.group(cls=Noun, context_settings={"default_map": _SLOW}, elsewhere={"import": "cli.own_log:import_table"})
+@click.group(cls=Noun, context_settings={"default_map": _SLOW}, elsewhere={"import": "cli.own_log_import:import_table"})
 def officer() -> None:
     """For privacy officers: complaints, unusual accesses, reviews, breaches. The node notes each look."""
 

@@ -1,4 +1,8 @@
-"""A wallet's outbox: signed calls, kept and sent again until the ledger has decided on them (docs/spec/wallet.md)."""
+"""A wallet's outbox and ``caretrace outbox``: signed calls, kept and sent again until the ledger has decided on them.
+
+``writing`` puts a call here before it sends it. Later commands send what still waits, and tell their user what became
+of it. ``caretrace outbox`` lists, sends and drops the calls by hand. docs/spec/wallet.md has the format.
+"""
 
 import fcntl
 import os
@@ -463,7 +467,7 @@ def _made_by(kept: KeptCall) -> str:
     return thing.id(derived_id(kept.transaction.id)) if thing else ""
 
 
-# --- Telling people ---------------------------------------------------------------------------------------------------
+# --- Waiting calls in other commands: sending them first, and showing them --------------------------------------------
 
 
 NOT_YET = "not yet in force"

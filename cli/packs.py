@@ -16,8 +16,7 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from cli.command import Answer, CliError, facts, printable, usage_error
-from cli.input_file import read_text
+from cli.command import Answer, CliError, facts, printable, read_text, usage_error
 from cli.options import FILE, AtNode, Function, with_options
 from cli.session import Session
 from cli.times import PRINTED_EXPIRY

@@ -1,6 +1,9 @@
-"""``caretrace patient``, ``practitioner`` and ``staff``: the people on the ledger, and who acts for a patient.
+"""``caretrace patient``, ``practitioner`` and ``staff``: people, their hospital, and who acts for a patient.
 
-``key`` has their keys. ``patient_names`` has what only their hospital knows.
+Patients come first: they register, change hospital, have delegates and guardians, and link their DIDs. ``consent
+follow`` belongs to a change of hospital. Then come practitioners, and the names under which patients see them.
+
+``key`` has people's keys. ``patient_names`` has the patients' names and numbers, which only their hospital knows.
 """
 
 import shlex

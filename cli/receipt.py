@@ -9,12 +9,9 @@ import click
 import msgspec
 
 from cli.client import part_of
-from cli.command import Answer, CliError, Exit, Noun, facts, rfc3339, usage_error
-from cli.input_file import read_input
+from cli.command import Answer, CliError, Exit, Noun, facts, read_input, rfc3339, usage_error
 from cli.lookup import fetch_state_receipt, find_did, find_evidence, find_id, find_transaction, said_long_ago
 from cli.options import FILE, INPUT, any_case, reading
-from cli.own_log import Looks
-from cli.record import certified_fields, show_certificate, with_reader_names
 from cli.session import Session
 from node.keys.did import parse_did
 from node.keys.private_file import write_private
@@ -100,6 +97,9 @@ def line_proof(session: Session, who: str, line: str, out: Path | None) -> Answe
     LINE is its id, or the first part of it, as caretrace audit patient --unfold shows it. The file shows this line and
     the patient's hospital number, and no other line.
     """
+    # Imported late: no other kind of receipt needs the access log.
+    from cli.own_log import Looks
+
     looks = Looks(session, find_did(session, who), may_prompt=True)
     entries = looks.fetch({}, (), with_linked=False).entries
     found = {(each["member"], each["line"]) for each in entries if each["line"].startswith(line)}
@@ -201,6 +201,9 @@ def verify(session: Session, path: Path, genesis: Path | None, epochs: Path | No
         known = load_epochs(read_input(epochs, EPOCHS_BYTES_MAX), founded) if epochs else None
         data = read_input(path, max(CERTIFICATE_BYTES_MAX, PRODUCT_PROOF_BYTES_MAX))
         if is_erasure_certificate(data):
+            # Imported late: it loads all commands for records.
+            from cli.record import certified_fields, show_certificate, with_reader_names
+
             proven = certified_fields(verify_erasure(data, founded, known))
             if session.locator.node_option:
                 proven = with_reader_names(session, proven)

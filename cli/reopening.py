@@ -17,12 +17,11 @@ import msgspec
 from msgspec.structs import replace
 
 from cli.client import Hex, Node
-from cli.command import Answer, CliError, Exit, Noun, table, usage_error
+from cli.command import Answer, CliError, Exit, Noun, read_input, table, usage_error
 from cli.founding import tolerance
 from cli.home import Card, as_owner, home_option, load_appointed, load_card, load_genesis, note_appointed, running_pid
-from cli.input_file import read_input
+from cli.member_calls import officers_of
 from cli.options import FILE, FOLDER, allow_fewer, any_case, passphrase, reading
-from cli.organisation import officers_of
 from cli.session import Locator, Session, home_of
 from cli.wallet import Passphrases, organisation_key
 from node.config import Home

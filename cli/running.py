@@ -1,4 +1,4 @@
-"""Runs a node: ``caretrace start``, ``stop``, ``status``, ``health``, ``peers``, ``gateway`` and ``members move``."""
+"""Runs a node: ``caretrace start``, ``stop``, ``status``, ``health`` and ``peers``."""
 
 import gc
 import os
@@ -6,45 +6,33 @@ import shlex
 import signal
 import sys
 import time
-import tomllib
-from collections.abc import Mapping
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO
-from urllib.parse import quote
 
 import click
 import msgspec
 
 from cli.client import Json, part_of
-from cli.command import Answer, CliError, Exit, Verb, facts, show, table, usage_error
+from cli.command import Answer, CliError, Exit, Verb, facts, read_input, show, table
 from cli.home import (
     PROVE_APPOINTED,
     as_owner,
-    home_option,
-    listening_at,
     load_appointed,
     load_card,
     load_genesis,
-    move_card,
     require_owner,
     running_pid,
     start_holding,
 )
-from cli.input_file import read_input
 from cli.options import FILE, FOLDER, passphrase, reading
 from cli.session import Session, home_of
 from cli.wallet import Passphrases
 from node.config import (
-    CONFIG_BYTES_MAX,
     Config,
     Home,
     load_config,
-    multiaddr,
-    parse_config,
-    parse_host_port,
-    parse_multiaddr,
 )
 from node.keys.keyfile import KeyFile, load_key_file
 from node.keys.private_file import write_private
@@ -295,195 +283,3 @@ def health(session: Session) -> Answer:
     if reasons:
         fields["why_not"] = reasons
     return Answer(fields, facts(fields.items()), exit_code=Exit.UNHEALTHY if reasons else Exit.OK)
-
-
-# --- Another address --------------------------------------------------------------------------------------------------
-
-
-_LOOK_FOR_ADDRESS_S = 0.1
-
-
-class _Located(msgspec.Struct):
-    addresses: tuple[str, ...]
-
-
-@click.command(
-    "move",
-    cls=Verb,
-    example="caretrace members move --host north-2.example --home /var/lib/caretrace\n"
-    "caretrace members move --port 4102 --home /var/lib/caretrace",
-)
-@click.option("--host", help="Address or name by which others find the node now.  [as before]")
-@click.option("--port", type=click.IntRange(1, 65535), help="TCP port by which others find it.  [as before]")
-@reading
-def move(session: Session, host: str | None, port: int | None) -> Answer:
-    """Announce your node's new address to all members.
-
-    It is written into the node's settings. The node signs it and sends it to the other members, and they pass it on
-    to those that are away now. Nobody else has to do anything.
-    """
-    if host is None and port is None:
-        raise usage_error("say where the node is now: --host or --port, or both")
-    home = session.home
-    config = load_config(home, os.environ)
-    old = parse_multiaddr(config.addresses[0])
-    new = (host or old[0], port or old[1])
-    advertise, listen = (multiaddr(*new),), _listen_after(config, old, new)
-    text = home.config_file.read_text()
-    settings = replace_lists(text, {"advertise": advertise} | ({"listen": listen} if listen != config.listen else {}))
-    planned = parse_config(settings.encode(), os.environ)
-    if (planned.advertise, planned.listen) != (advertise, listen):
-        raise usage_error("an environment variable overrides the settings: change CARETRACE_ADVERTISE or _LISTEN there")
-    with as_owner(home.path):
-        write_private(home.config_file, settings.encode(), replace=True)
-        move_card(home, advertise)
-    pid = running_pid(home)
-    needs_restart = pid is not None and listen != config.listen
-    if pid is not None and not needs_restart:
-        os.kill(pid, signal.SIGHUP)
-        _await_announcement(session, config.name, advertise)
-    fields = {"name": config.name, "addresses": advertise, "listen": listen, "restart": needs_restart}
-    return Answer(fields, f"{facts(fields.items())}\n\n{_next_step(home.path, pid, needs_restart=needs_restart)}")
-
-
-def _next_step(home: Path, pid: int | None, *, needs_restart: bool) -> str:
-    if pid and not needs_restart:
-        return "The node has announced it."
-    stop = f"caretrace stop {home_option(home)}; " if pid else ""
-    return f"The node announces it when it starts: {stop}caretrace start {home_option(home)}"
-
-
-def _listen_after(config: Config, old: tuple[str, int], new: tuple[str, int]) -> tuple[str, ...]:
-    """Return the node's listening addresses after the move.
-
-    A port that a gateway forwards to, and an interface other than the former address, do not change.
-    """
-    listen: list[str] = []
-    for address in config.listen:
-        host, port = parse_multiaddr(address)
-        port = new[1] if port == old[1] else port
-        moved = listening_at(new[0], port) if host == old[0] != new[0] else (multiaddr(host, port),)
-        listen += [each for each in moved if each not in listen]
-    return tuple(listen)
-
-
-def _await_announcement(session: Session, name: str, addresses: tuple[str, ...]) -> None:
-    deadline = time.monotonic() + session.timeout_s
-    while session.node.get(f"/v1/members/{quote(name, safe='')}", _Located).addresses != addresses:
-        if time.monotonic() > deadline:
-            detail = f"the node has not announced its new address within {session.timeout_s:g} s"
-            hint = "the address is in its settings, and it keeps trying: caretrace members list"
-            raise CliError("address.not_announced", detail, exit_code=Exit.NOT_COMMITTED, hint=hint)
-        time.sleep(_LOOK_FOR_ADDRESS_S)
-
-
-def replace_lists(text: str, values: Mapping[str, tuple[str, ...]]) -> str:
-    """Set lists of texts at the top of a TOML file; all other lines and comments stay.
-
-    Raises:
-        CliError: the file is written in a form that this function does not understand.
-    """
-    wanted = tomllib.loads(text) | {name: list(value) for name, value in values.items()}
-    for name, value in values.items():
-        text = f"{name} = {msgspec.json.encode(value).decode()}\n{_without_setting(text, name)}"
-    if len(text.encode()) > CONFIG_BYTES_MAX or _parsed(text) != wanted:
-        detail = f"cannot change {', '.join(values)} in this config.toml"
-        raise CliError("config.not_changed", detail, hint="write the new address there yourself, and restart the node")
-    return text
-
-
-def _without_setting(text: str, name: str) -> str:
-    """Remove a setting: its first line, and the following lines of its value."""
-    rest = {key: value for key, value in tomllib.loads(text).items() if key != name}
-    lines = text.splitlines(keepends=True)
-    for start in (number for number, line in enumerate(lines) if line.partition("=")[0].strip(" \t\"'") == name):
-        for end in range(start + 1, len(lines) + 1):
-            shorter = "".join(lines[:start] + lines[end:])
-            if _parsed(shorter) == rest:
-                return shorter
-    return text
-
-
-def _parsed(text: str) -> dict[str, Any] | None:
-    try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError:
-        return None
-
-
-# --- The gateway ------------------------------------------------------------------------------------------------------
-
-
-_PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
-
-
-@click.command(
-    cls=Verb,
-    example="caretrace gateway --socket /run/caretrace-gateway/node.sock --data /var/lib/caretrace-gateway\n"
-    "caretrace gateway --socket ~/.caretrace/run/gateway.sock --data ~/gateway --listen 127.0.0.1:8200",
-)
-@click.option(
-    "--socket", metavar="FILE", type=click.Path(path_type=Path), required=True, help="The node's token socket."
-)
-@click.option("--data", metavar="DIR", type=FOLDER, required=True, help="Where drafts of consents wait.")
-@click.option("--listen", metavar="HOST:PORT", default="127.0.0.1:8120", show_default=True, help="Where to answer.")
-@click.option(
-    "--client-secret",
-    "secret_file",
-    metavar="FILE",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="The secret of the staff pages' client at the OpenID provider, if it has one.",
-)
-@click.option("--atna", metavar="HOST:PORT", help="Also receive ATNA audit messages here, as syslog over TLS.")
-@click.option("--atna-certificate", type=_PEM, help="The gateway's certificate for --atna.")
-@click.option("--atna-key", type=_PEM, help="Its private key.  [in the certificate's file]")
-@click.option("--atna-clients", type=_PEM, help="The authorities whose certificates the senders must have.")
-@click.option(
-    "--log-level",
-    type=click.Choice(["debug", "info", "warning", "error"]),
-    default="info",
-    show_default=True,
-    help="What to log.",
-)
-@click.option(
-    "--log-format",
-    type=click.Choice(["text", "json"]),
-    default="text",
-    show_default=True,
-    help="For people, or for machines.",
-)
-def gateway(
-    socket: Path, data: Path, listen: str, secret_file: Path | None, log_level: str, log_format: str, **atna: Any
-) -> Answer:
-    """Run a FHIR R4 server for the hospital's software, and the pages for its staff.
-
-    It holds no keys: with each request it shows the node the caller's access token. Put a server with a certificate in
-    front of it. The node's setting [gateway] names the address at which clients reach it.
-    """
-    place = parse_host_port(listen)
-    if place is None:
-        raise usage_error(f"{listen!r} is not of the form HOST:PORT", "--listen 127.0.0.1:8120")
-    secret = secret_file.read_text("utf-8-sig", "replace").strip() if secret_file else ""
-    if secret_file and not (secret and secret.isprintable()):
-        raise usage_error(f"{secret_file} does not contain a secret", "write the secret as one line of UTF-8")
-    # Imported late, by name: it loads the HTTP server, which no other command needs.
-    process, endings = import_module("node.runtime.gateway"), import_module("node.runtime.endings")
-    try:
-        process.run(socket, *place, data, log_level, log_format, client_secret=secret, atna=_atna_settings(**atna))
-    except endings.StartError as error:
-        # The gateway has options instead of config.toml.
-        hint = "check the options: caretrace gateway --help" if error.code == "config.invalid" else error.hint
-        raise CliError(error.code, str(error), hint=hint) from None
-    return Answer({"socket": str(socket), "data": str(data)})
-
-
-def _atna_settings(
-    atna: str | None, atna_certificate: Path | None, atna_key: Path | None, atna_clients: Path | None
-) -> tuple[str, int, Path, Path, Path] | None:
-    if not (atna or atna_certificate or atna_key or atna_clients):
-        return None
-    place = parse_host_port(atna or "")
-    if not (place and atna_certificate and atna_clients):
-        hint = "--atna 10.0.0.5:6514 --atna-certificate FILE --atna-key FILE --atna-clients FILE"
-        raise usage_error("ATNA requires an address, a certificate, and the senders' authority", hint)
-    return *place, atna_certificate, atna_key or atna_certificate, atna_clients

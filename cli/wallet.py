@@ -318,7 +318,8 @@ def require_person(key: Key) -> None:
 
 
 # --- Passphrases ------------------------------------------------------------------------------------------------------
-# A passphrase comes from a file, the environment, or the terminal. It is never an argument.
+# A passphrase opens a key file: a wallet's, a node's or a backup's. It comes from a file, the environment, or the
+# terminal. It is never an argument.
 
 
 _PASSPHRASE_BYTES_MAX = 4096

@@ -1,4 +1,8 @@
-"""``caretrace web``: the pages for a hospital's own staff, in a browser on the node's machine."""
+"""``caretrace web`` and ``gateway``: the two web servers in front of a node.
+
+``web`` serves the pages for operators and privacy officers to a browser on the node's machine. ``gateway`` starts
+``node.gateway``, which serves FHIR and the staff's pages to the whole hospital.
+"""
 
 import secrets
 import sys
@@ -7,17 +11,100 @@ from contextlib import AbstractContextManager
 from hmac import compare_digest
 from http.client import HTTPResponse
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 import click
 import msgspec
 
 from cli.client import VIEWER_HEADER, Connection, Json
-from cli.command import Answer, CliError, Verb, show
-from cli.doctor import examine
-from cli.options import reading
+from cli.command import Answer, CliError, Verb, show, usage_error
+from cli.options import FOLDER, reading
 from cli.session import Session
+from node.config import parse_host_port
 from storage.schema.protocol import PROTOCOL_HEADER
+
+# --- caretrace gateway ------------------------------------------------------------------------------------------------
+
+
+_PEM = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+
+@click.command(
+    cls=Verb,
+    example="caretrace gateway --socket /run/caretrace-gateway/node.sock --data /var/lib/caretrace-gateway\n"
+    "caretrace gateway --socket ~/.caretrace/run/gateway.sock --data ~/gateway --listen 127.0.0.1:8200",
+)
+@click.option(
+    "--socket", metavar="FILE", type=click.Path(path_type=Path), required=True, help="The node's token socket."
+)
+@click.option("--data", metavar="DIR", type=FOLDER, required=True, help="Where drafts of consents wait.")
+@click.option("--listen", metavar="HOST:PORT", default="127.0.0.1:8120", show_default=True, help="Where to answer.")
+@click.option(
+    "--client-secret",
+    "secret_file",
+    metavar="FILE",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="The secret of the staff pages' client at the OpenID provider, if it has one.",
+)
+@click.option("--atna", metavar="HOST:PORT", help="Also receive ATNA audit messages here, as syslog over TLS.")
+@click.option("--atna-certificate", type=_PEM, help="The gateway's certificate for --atna.")
+@click.option("--atna-key", type=_PEM, help="Its private key.  [in the certificate's file]")
+@click.option("--atna-clients", type=_PEM, help="The authorities whose certificates the senders must have.")
+@click.option(
+    "--log-level",
+    type=click.Choice(["debug", "info", "warning", "error"]),
+    default="info",
+    show_default=True,
+    help="What to log.",
+)
+@click.option(
+    "--log-format",
+    type=click.Choice(["text", "json"]),
+    default="text",
+    show_default=True,
+    help="For people, or for machines.",
+)
+def gateway(
+    socket: Path, data: Path, listen: str, secret_file: Path | None, log_level: str, log_format: str, **atna: Any
+) -> Answer:
+    """Run a FHIR R4 server for the hospital's software, and the pages for its staff.
+
+    It holds no keys: with each request it shows the node the caller's access token. Put a server with a certificate in
+    front of it. The node's setting [gateway] names the address at which clients reach it.
+    """
+    place = parse_host_port(listen)
+    if place is None:
+        raise usage_error(f"{listen!r} is not of the form HOST:PORT", "--listen 127.0.0.1:8120")
+    secret = secret_file.read_text("utf-8-sig", "replace").strip() if secret_file else ""
+    if secret_file and not (secret and secret.isprintable()):
+        raise usage_error(f"{secret_file} does not contain a secret", "write the secret as one line of UTF-8")
+    # Imported late, by name: it loads the HTTP server, which no other command needs.
+    process, endings = import_module("node.runtime.gateway"), import_module("node.runtime.endings")
+    try:
+        process.run(socket, *place, data, log_level, log_format, client_secret=secret, atna=_atna_settings(**atna))
+    except endings.StartError as error:
+        # The gateway has options instead of config.toml.
+        hint = "check the options: caretrace gateway --help" if error.code == "config.invalid" else error.hint
+        raise CliError(error.code, str(error), hint=hint) from None
+    return Answer({"socket": str(socket), "data": str(data)})
+
+
+def _atna_settings(
+    atna: str | None, atna_certificate: Path | None, atna_key: Path | None, atna_clients: Path | None
+) -> tuple[str, int, Path, Path, Path] | None:
+    if not (atna or atna_certificate or atna_key or atna_clients):
+        return None
+    place = parse_host_port(atna or "")
+    if not (place and atna_certificate and atna_clients):
+        hint = "--atna 10.0.0.5:6514 --atna-certificate FILE --atna-key FILE --atna-clients FILE"
+        raise usage_error("ATNA requires an address, a certificate, and the senders' authority", hint)
+    return *place, atna_certificate, atna_key or atna_certificate, atna_clients
+
+
+# --- caretrace web ----------------------------------------------------------------------------------------------------
+
 
 _PORT = 8790
 _SCHEMA = "caretrace.web/1"
@@ -35,6 +122,9 @@ def web(ctx: click.Context, session: Session, port: int) -> Answer:
     The pages can do what the node's operator can do. They are only served to browsers on this machine, and the address
     works once. From another machine, forward the port: ssh -L 8790:localhost:8790 HOST.
     """
+    # Imported late: the gateway does not need it.
+    from cli.doctor import examine
+
     home = session.home  # Refuses a node on another machine: these pages need its socket.
     session.node.why_not_ready()  # Fails now if no node answers, not in the browser.
     doctor = {"/doctor": lambda: {"findings": list(examine(home, lambda: session.node.get("/v1/status", Json)))}}
@@ -50,7 +140,7 @@ def web(ctx: click.Context, session: Session, port: int) -> Answer:
     return answer
 
 
-# --- The relay --------------------------------------------------------------------------------------------------------
+# --- The relay of caretrace web ---------------------------------------------------------------------------------------
 # A web server for this machine only, which passes requests on to the node's Unix socket.
 # Every request needs a session cookie. A browser gets it for the one-time code in the address that the command prints.
 # The code is in the address's fragment, which browsers do not send and no log contains. The node shows the

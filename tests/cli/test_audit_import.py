@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from cli import doctor
-from cli.own_log import check_sources
+from cli.doctor import check_sources
 from node.config import parse_config
 from node.keys.did import parse_did
 from node.own_log.lines import SourceState

@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from cli.command import CliError
-from cli.running import replace_lists
+from cli.members import replace_lists
 from node.config import Home, load_config
 from tests.support.program import answer_of, caretrace
 

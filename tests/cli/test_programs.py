@@ -4,18 +4,18 @@ import msgspec
 import pytest
 
 from cli.command import CliError
-from cli.sending import Programs
+from cli.members import Upgrades
 from storage.schema.members import proposed_upgrade
 from storage.schema.protocol import how_to_support, supported_version
 
 SOON_S = int(time.time()) + 3600
 
 
-def programs(*, version: int = 0, newest: int = 1, upgrade: dict | None = None, **peers: int | None) -> Programs:
+def programs(*, version: int = 0, newest: int = 1, upgrade: dict | None = None, **peers: int | None) -> Upgrades:
     """What the node of north says; each peer is given with the newest protocol version that it supports."""
     protocol = {"version": version, "newest": newest} | ({"upgrade": upgrade} if upgrade else {})
     told = [{"name": name, "newest_protocol": newest} for name, newest in peers.items()]
-    return msgspec.convert({"name": "north", "release": "0.2.0", "peers": told, "protocol": protocol}, Programs)
+    return msgspec.convert({"name": "north", "release": "0.2.0", "peers": told, "protocol": protocol}, Upgrades)
 
 
 def accepted(at_s: int = SOON_S) -> dict:
@@ -44,13 +44,13 @@ def test_members_that_do_not_support_a_version_or_have_not_answered_are_left_beh
         (programs(version=1), 1, SOON_S, "upgrade.not_next"),
         (programs(), 2, SOON_S, "upgrade.not_next"),
         (programs(newest=0), 1, SOON_S, "upgrade.not_supported"),
-        (msgspec.convert({"name": "north", "peers": []}, Programs), 1, SOON_S, "upgrade.not_supported"),
+        (msgspec.convert({"name": "north", "peers": []}, Upgrades), 1, SOON_S, "upgrade.not_supported"),
         (programs(upgrade=accepted()), 1, SOON_S, "upgrade.already_accepted"),
         (programs(), 1, 1_000_000_000, "upgrade.too_late"),
     ],
     ids=["in force", "skips one", "draft not allowed", "a node of 0.1.0", "accepted before", "in the past"],
 )
-def test_an_upgrade_that_cannot_work_is_not_proposed(known: Programs, version: int, at_s: int, code: str) -> None:
+def test_an_upgrade_that_cannot_work_is_not_proposed(known: Upgrades, version: int, at_s: int, code: str) -> None:
     with pytest.raises(CliError) as refused:
         known.upgrade(version, at_s)
 
@@ -59,7 +59,7 @@ def test_an_upgrade_that_cannot_work_is_not_proposed(known: Programs, version: i
 
 def test_a_node_that_does_not_know_upgrades_says_nothing_about_accepted_ones() -> None:
     with pytest.raises(CliError) as refused:
-        msgspec.convert({"name": "north", "peers": []}, Programs).cancellation(1)
+        msgspec.convert({"name": "north", "peers": []}, Upgrades).cancellation(1)
 
     assert refused.value.code == "upgrade.not_supported"
 
@@ -86,14 +86,14 @@ def test_a_program_that_knew_a_released_version_as_a_draft_is_left_behind() -> N
     peers = [
         {"name": name, "newest_protocol": 2, "release": it} for name, it in (("south", "0.3.0"), ("west", "0.10.0"))
     ]
-    known = msgspec.convert({"name": "north", "peers": peers, "protocol": {"version": 1, "newest": 2}}, Programs)
+    known = msgspec.convert({"name": "north", "peers": peers, "protocol": {"version": 1, "newest": 2}}, Upgrades)
 
     assert known.left_behind(2) == ["south"]
 
 
 def test_a_node_that_knew_version_3_as_a_draft_cannot_propose_it() -> None:
     status = {"name": "north", "release": "0.4.0", "peers": [], "protocol": {"version": 2, "newest": 3}}
-    known = msgspec.convert(status, Programs)
+    known = msgspec.convert(status, Upgrades)
 
     with pytest.raises(CliError) as refused:
         known.upgrade(3, 1 << 32)
@@ -112,5 +112,5 @@ def test_a_draft_counts_until_it_is_released_and_the_hint_names_its_setting(monk
 def test_the_warning_before_an_upgrade_counts_the_older_programs() -> None:
     status = {"name": "north", "peers": [], "protocol": {"version": 2, "newest": 3}}
 
-    assert msgspec.convert(status, Programs).warning(3) == ""
-    assert "30 days: 7." in msgspec.convert(status | {"older_programs": 7}, Programs).warning(3)
+    assert msgspec.convert(status, Upgrades).warning(3) == ""
+    assert "30 days: 7." in msgspec.convert(status | {"older_programs": 7}, Upgrades).warning(3)

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from cli import trail_lines, trail_proof
+from cli import trail, trail_lines
 from cli.client import Node
 from cli.command import CliError
 from cli.trail_forms import FIELDS, as_csv, as_spreadsheet
@@ -137,7 +137,7 @@ def test_the_verifier_knows_every_event_and_call() -> None:
 
 
 def test_any_node_proves_the_lines_that_it_shows(proving: Operated, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trail_proof, "PAGE_OUTCOMES", 7)
+    monkeypatch.setattr(trail, "PAGE_OUTCOMES", 7)
     shown = proving.ask("audit", "patient", "pia", "--node", "south")["entries"]
 
     answer = proving.ask(*PROVE)
@@ -155,13 +155,13 @@ def test_any_node_proves_the_lines_that_it_shows(proving: Operated, monkeypatch:
     ids=["the newest left out", "a purpose changed"],
 )
 def test_a_node_that_shows_another_trail_is_found_out(proving: Operated, monkeypatch, forge) -> None:
-    real = trail_proof.whole_trail
+    real = trail.whole_trail
 
     def forged(*arguments, **query):
         page = real(*arguments, **query)
         return replace(page, entries=forge(page.entries))
 
-    monkeypatch.setattr(trail_proof, "whole_trail", forged)
+    monkeypatch.setattr(trail, "whole_trail", forged)
 
     assert proving.refusal(*PROVE, exit_code=6)["code"] == "receipt.invalid"
 
@@ -184,7 +184,7 @@ def test_a_head_that_is_older_than_ten_minutes_is_refused(proving: Operated, mon
 @pytest.mark.parametrize(("idle_block_s", "is_named"), [(300, False), (600, True), (3600, True)])
 def test_an_old_head_is_explained_if_the_network_signs_empty_blocks_rarely(idle_block_s: int, is_named: bool) -> None:
     with pytest.raises(CliError) as refused:
-        trail_proof._require_recent(int(time.time() - 610) * 1000, idle_block_s)
+        trail._require_recent(int(time.time() - 610) * 1000, idle_block_s)
 
     assert (refused.value.code, "idle_block_s" in str(refused.value)) == ("receipt.invalid", is_named)
 
@@ -274,7 +274,7 @@ def test_a_changed_reader_and_a_hidden_emergency_are_named(script, proving: Oper
 
     write_lines(folder, [line for line in lines if not line["emergency"]])
     for line in (line for line in lines if line["emergency"]):
-        for name in filter(line.get, trail_proof.TRANSACTIONS):
+        for name in filter(line.get, trail.TRANSACTIONS):
             (folder / "receipts" / f"{line[name]}.receipt").unlink()
     with pytest.raises(script.Unproven, match=rf"line {emergency} .* is missing"):
         script.verify(folder)

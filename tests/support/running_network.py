@@ -19,8 +19,7 @@ from cli.client import Json, Node
 from cli.command import CliError, Exit
 from node.keys.keyfile import load_key_file
 from storage.schema.genesis import Genesis, load_file
-from testnet.cluster import Cluster, NodePlace, is_free, load_cluster
-from testnet.gateways import stop_gateways
+from testnet.cluster import Cluster, NodePlace, is_free, load_cluster, stop_gateways
 from testnet.relay import stop_relay
 from tests.support import forks
 from tests.support.patience import PATIENCE_S, until

@@ -14,8 +14,7 @@ import click
 import msgspec
 
 from cli.client import Hex, Json, part_of
-from cli.command import Answer, CliError, Exit, facts, rfc3339, usage_error
-from cli.input_file import read_text
+from cli.command import Answer, CliError, Exit, facts, read_text, rfc3339, usage_error
 from cli.options import FILE, writing
 from cli.sending import LIFETIME_S, make_body, send
 from cli.session import Session

@@ -1,0 +1,321 @@
+"""``caretrace audit import`` and ``officer import``: brings files of the hospital's own systems into its own log."""
+
+import gzip
+import os
+import time
+import zlib
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from io import BufferedReader
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+from msgspec.structs import replace
+
+from cli.command import Answer, CliError, Exit, Progress, Verb, facts, rfc3339, table, to_the_second, usage_error
+from cli.options import reading
+from cli.session import Session
+from node.config import Config, LogSource, load_config
+from node.own_log.formats import KINDS, Delivery, Kind, TableRow, read_fields
+from node.own_log.intake import LINES, Batch, EventError, FormError, Intake, Report, Store
+from node.own_log.lines import (
+    Access,
+)
+from node.own_log.officer_rules import OFFICER, Employee, ListedPatient, plain_id
+
+# --- Logs of accesses -------------------------------------------------------------------------------------------------
+
+
+_DEFAULT_SOURCE = "ehr"
+_SHOWN_LINES = 10
+_GZIP = b"\x1f\x8b"
+_LINE_COLUMNS = ("TIME (UTC)", "PATIENT", "WHO", "NAME", "ROLE", "ACT", "WHAT", "PURPOSE", "OUTCOME")
+
+
+class _StoredLines(msgspec.Struct):
+    new: list[bool]
+    shortened: tuple[str, ...] = ()
+
+
+@dataclass
+class _LineSender:
+    """Sends accesses to the node, and notes its answers. A dry run continues if the node fails, and has ``failure``."""
+
+    session: Session
+    dry_run: bool
+    first: list[Access] = field(default_factory=list)
+    shortened: set[str] = field(default_factory=set)
+    known: int = 0
+    failure: str = ""
+
+    def send(self, accesses: Sequence[Access]) -> list[bool]:
+        self.first += accesses[: _SHOWN_LINES - len(self.first)]
+        stored = _StoredLines([True] * len(accesses))
+        try:
+            if not self.failure:
+                stored = self.session.node.post(LINES, Batch(list(accesses), self.dry_run), _StoredLines)
+        except CliError as error:
+            if not self.dry_run:
+                raise
+            self.failure = f"The lines were not compared with the log: {error}"
+        self.known += stored.new.count(False)
+        self.shortened.update(stored.shortened)
+        return [self.dry_run or is_new for is_new in stored.new]
+
+
+@click.command(
+    "import",
+    cls=Verb,
+    example="caretrace audit import events.ndjson --node north\n"
+    "caretrace audit import access-log.csv --source ehr --dry-run --node north",
+)
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@click.option("--source", metavar="NAME", help="The system that wrote it, as named in config.toml.  [the only one]")
+@click.option("--dry-run", is_flag=True, help="Show the first lines and how many are new, but store nothing.")
+@reading
+def import_log(session: Session, file: Path, source: str | None, dry_run: bool) -> Answer:
+    """Add the accesses in a log of the hospital's own record system to the access log.
+
+    The file may have FHIR AuditEvents (JSON, NDJSON or XML), ATNA messages, or a table, and may be packed with gzip. A
+    table needs its columns in [log_sources] of config.toml. Lines cannot be removed, so try --dry-run first.
+    Importing a file again adds nothing twice. Exit code 1 if an event was refused; all others are stored.
+    """
+    name, settings = _choose_source(load_config(session.home, os.environ), source)
+    sender = _LineSender(session, dry_run)
+    report, guess = _read_log(file, name, settings, sender.send)
+    fields = {"source": name, "dry_run": dry_run, **msgspec.to_builtins(report), "encoding_guessed": bool(guess)}
+    fields |= {"shortened": len(sender.shortened), "known_lines": None if sender.failure else sender.known}
+    parts = [facts([("source", name), *_counts(report, dry_run=dry_run)])]
+    if dry_run:
+        known = sender.failure or f"The log has {sender.known} of these {report.lines} lines already."
+        parts.append(table(_LINE_COLUMNS, map(_line_row, sender.first), "the file has no lines"))
+        parts.append(f"{known}\nNothing was stored: this was a dry run.")
+    if report.refusals:
+        rows = [[each.count, each.first, each.element, each.value, each.reason] for each in report.refusals]
+        parts.append(table(("REFUSED", "FIRST AT", "ELEMENT", "VALUE", "WHY"), rows, ""))
+    notes = [f"{count} of the events have {doubt}" for doubt, count in report.doubts.items()]
+    exit_code = Exit.ERROR if report.refused else Exit.OK
+    return Answer(
+        fields, "\n\n".join(parts), "\n".join(filter(None, [*notes, guess, _zeros_note(sender.shortened)])), exit_code
+    )
+
+
+def _zeros_note(shortened: Collection[str]) -> str:
+    """Warn of patients' numbers that the log also has with leading zeros; empty if there are none."""
+    if not shortened:
+        return ""
+    found = f"the log also has {len(shortened)} of these numbers with leading zeros, such as {min(shortened)}"
+    return f"{found}. They count as other patients. If a spreadsheet has saved this file, import the original."
+
+
+def _read_log(file: Path, name: str, settings: LogSource, store: Store) -> tuple[Report, str]:
+    """Pass a file's accesses to ``store``. Return the report, and what was assumed about the encoding.
+
+    Raises:
+        CliError: the file cannot be read to its end, or ``store`` fails.
+    """
+    with file.open("rb") as opened, Progress("read", "lines") as progress:
+
+        def counting(accesses: Sequence[Access]) -> Sequence[bool]:
+            progress.tell(intake.report.lines)
+            return store(accesses)
+
+        intake = Intake(name, counting, lambda: round(time.time() * 1000))
+        delivery = _delivery(opened, settings)
+        try:
+            intake.take(delivery)
+        except (FormError, EOFError, gzip.BadGzipFile, zlib.error) as error:
+            hint = error.hint if isinstance(error, FormError) else ""
+            if intake.report.taken or intake.report.repeated:
+                hint = "correct it and import it again: the events before this place are not added twice"
+            done = msgspec.to_builtins(intake.report)
+            raise CliError(
+                FormError.code, f"{file.name}: {error}", hint=hint, exit_code=Exit.USAGE, facts=done
+            ) from None
+    return intake.report, delivery.guess
+
+
+def _delivery(file: BufferedReader, source: LogSource) -> Delivery:
+    """Return the content of a file, which may be packed with gzip."""
+    return Delivery((gzip.GzipFile(fileobj=file) if file.peek(2).startswith(_GZIP) else file).read, source)
+
+
+def _choose_source(config: Config, name: str | None) -> tuple[str, LogSource]:
+    """Return a source of the settings. Under a mistyped name, all lines would be added a second time."""
+    sources = config.log_sources or {_DEFAULT_SOURCE: LogSource()}
+    if name is None and len(sources) == 1:
+        return next(iter(sources.items()))
+    if name is not None and (name in sources or name in config.gateway.programs):
+        return name, sources.get(name, LogSource())
+    problem = "config.toml has several sources" if name is None else f"config.toml has no source {name!r}"
+    raise usage_error(problem, f"give --source {' or '.join(sources)}, or add [log_sources.NAME] to config.toml")
+
+
+def _counts(report: Report, *, dry_run: bool) -> Iterator[tuple[str, str]]:
+    yield "readable" if dry_run else "taken", f"{report.taken} events, which give {report.lines} lines"
+    yield "repeated", f"{report.repeated} ({'within the file' if dry_run else 'the log has them already'})"
+    yield "ignored", f"{report.ignored} (they name no patient)"
+    yield "refused", str(report.refused)
+
+
+def _line_row(access: Access) -> list[str]:
+    line = access.line
+    shown = to_the_second(rfc3339(line.time_ms))
+    return [shown, access.patient, line.who, line.name, access.role, line.act, line.what, line.purpose, line.outcome]
+
+
+# --- Tables of staff, patients and encounters -------------------------------------------------------------------------
+
+
+_ROWS_MAX = 2_000_000
+_BATCH_BYTES = 48_000
+_BATCH_PATIENTS = 100
+_ANOTHER = EventError("number", "the hospital knows it with another name or birth date; see caretrace patient name")
+
+_Refusals = dict[tuple[str, str], list[Any]]
+"""For each element and reason: the number of rows, and where the first one is."""
+
+
+class _StoredRows(msgspec.Struct):
+    refused: list[str]
+    shortened: list[str] = []
+
+
+@click.command(
+    "import",
+    cls=Verb,
+    example="caretrace officer import staff staff.csv --replace --node north\n"
+    "caretrace officer import encounters stays.csv --column department=OE --dry-run --node north",
+)
+@click.argument("kind", type=click.Choice(list(KINDS)))
+@click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
+@click.option("--column", "columns", multiple=True, metavar="FIELD=TITLE", help="Name a column that is not recognised.")
+@click.option(
+    "--source", metavar="NAME", help="Read numbers and times like this source in config.toml.  [the only one]"
+)
+@click.option("--system", help="The system of patients' numbers.  [the source's, else patient_number_system]")
+@click.option("--date-order", type=click.Choice(["dmy", "mdy"]), help="How to read 01/02/2026.  [the source's]")
+@click.option("--replace", "replaces", is_flag=True, help="Remove all earlier staff, or all earlier encounters.")
+@click.option("--dry-run", is_flag=True, help="Read the file and show its columns, but store nothing.")
+@reading
+def import_table(session: Session, kind: str, file: Path, columns: Sequence[str], **chosen: Any) -> Answer:
+    """Store a table of the hospital's staff, patients or encounters, for the list of unusual accesses.
+
+    It may have any separator and encoding, and may be packed with gzip. The command shows which columns it has
+    recognised. A row replaces an earlier one about the same person or encounter. Exit code 1 if a row was refused.
+    """
+    if chosen["replaces"] and kind == "patients":
+        raise usage_error("--replace is not for patients", "remove a patient with caretrace patient forget")
+    source, refusals = _source_of_table(load_config(session.home, os.environ), chosen), _Refusals()
+    found, rows, guess = _read_table(file, KINDS[kind], columns, source, refusals)
+    if chosen["replaces"] and not rows:
+        raise CliError(FormError.code, f"{file.name} has no usable row, so nothing was replaced", exit_code=Exit.USAGE)
+    stored = _send_rows(
+        session, kind, [] if chosen["dry_run"] else _join_departments([*rows.values()]), replaces=chosen["replaces"]
+    )
+    places = defaultdict[str, list[str]](list)
+    for where, row in rows.items():
+        if isinstance(row, ListedPatient):
+            places[row.number].append(where)
+    for number in stored.refused:
+        # If a number has two rows, the node has stored the first and refused the second.
+        _refuse(refusals, where := places[number].pop(), _ANOTHER)
+        del rows[where]
+    listed = [[count, first, *why] for why, (count, first) in refusals.items()]
+    refused, unused = sum(each[0] for each in listed), [each for each in KINDS[kind].titles if each not in found]
+    fields = {"kind": kind, "dry_run": chosen["dry_run"], "columns": found, "rows": len(rows), "refused": refused}
+    shown = {"readable" if chosen["dry_run"] else "stored": f"{len(rows)} rows", "refused": refused}
+    shown |= {"columns": [f"{field}={title}" for field, title in found.items()], "no column for": unused or None}
+    text = f"{facts(shown.items())}\n\n{table(('REFUSED', 'FIRST AT', 'FIELD', 'WHY'), listed, '')}".strip()
+    fields["refusals"] = [dict(zip(("count", "first", "element", "reason"), each, strict=True)) for each in listed]
+    fields["shortened"], note = len({*stored.shortened}), f"{guess}\n{_zeros_note({*stored.shortened})}".strip()
+    return Answer(fields, text, note, Exit.ERROR if refused else Exit.OK)
+
+
+def _source_of_table(config: Config, chosen: dict[str, Any]) -> LogSource:
+    """Return how numbers and times are read. Encounters count by the day, so a missing zone does not matter."""
+    name, sources = chosen["source"], config.log_sources
+    if name is not None and name not in sources:
+        raise usage_error(f"config.toml has no source {name!r}", f"its sources: {', '.join(sources) or 'none'}")
+    source = sources[name] if name else next(iter(sources.values())) if len(sources) == 1 else LogSource()
+    system = chosen["system"] or source.system or config.patient_number_system
+    return replace(
+        source, system=system, zone=source.zone or "UTC", date_order=chosen["date_order"] or source.date_order
+    )
+
+
+def _read_table(
+    file: Path, kind: Kind, columns: Sequence[str], source: LogSource, refusals: _Refusals
+) -> tuple[dict[str, str], dict[str, TableRow], str]:
+    """Return the columns, the rows by their place, and what was assumed about the encoding."""
+    named = {field.strip().lower(): title for field, _, title in (each.partition("=") for each in columns)}
+    if wrong := [field for field, title in named.items() if field not in kind.titles or not title]:
+        raise usage_error(f"--column {wrong[0]} is not FIELD=TITLE", f"the fields are {', '.join(kind.titles)}")
+    titles = {field: [named[field]] if field in named else each.split(",") for field, each in kind.titles.items()}
+    rows, today = dict[str, TableRow](), datetime.fromtimestamp(time.time(), UTC).date()
+    with file.open("rb") as opened:
+        delivery = _delivery(opened, source)
+        try:
+            found, read = read_fields(delivery.lines(), titles, kind.required)
+            if missing := [field for field in named if field not in found]:
+                raise FormError(f"the header has no column {named[missing[0]]}")
+            if not found.keys() & {*kind.one_of}:
+                raise FormError(f"no column was recognised for {' or '.join(kind.one_of)}", "use --column FIELD=TITLE")
+            for where, values in read:
+                try:
+                    if isinstance(values, EventError):
+                        raise values
+                    rows[where] = kind.read(values, source, today)
+                except EventError as error:
+                    _refuse(refusals, where, error)
+                if len(rows) > _ROWS_MAX:
+                    raise FormError(f"it has more than {_ROWS_MAX} rows", "split the file")
+        except (FormError, EOFError, gzip.BadGzipFile, zlib.error) as error:
+            hint = error.hint if isinstance(error, FormError) else ""
+            raise CliError(FormError.code, f"{file.name}: {error}", hint=hint, exit_code=Exit.USAGE) from None
+    return found, rows, delivery.guess
+
+
+def _refuse(refusals: _Refusals, where: str, error: EventError) -> None:
+    refusals.setdefault((error.element, error.reason), [0, where])[0] += 1
+
+
+def _join_departments(rows: Sequence[TableRow]) -> list[TableRow]:
+    """Join the rows of one member of staff: tables have one for each department."""
+    joined: dict[object, TableRow] = {}
+    for at, row in enumerate(rows):
+        if not isinstance(row, Employee):
+            joined[at] = row
+            continue
+        before = joined.get(plain_id(row.id))
+        earlier = before.departments if isinstance(before, Employee) else ()
+        joined[plain_id(row.id)] = replace(row, departments=tuple(dict.fromkeys((*earlier, *row.departments))))
+    return list(joined.values())
+
+
+def _send_rows(session: Session, kind: str, rows: Sequence[TableRow], *, replaces: bool) -> _StoredRows:
+    """Store rows. Return the node's answers as one."""
+    refused, shortened, done = list[str](), list[str](), 0
+    with Progress("stored", "rows") as progress:
+        for batch in _batches(rows, _BATCH_PATIENTS if kind == "patients" else len(rows)):
+            body = {kind: batch, "replace": kind if replaces and not done else ""}
+            stored = session.node.post(f"{OFFICER}/tables", body, _StoredRows)
+            refused += stored.refused
+            shortened += stored.shortened
+            progress.tell(done := done + len(batch), len(rows))
+    return _StoredRows(refused, shortened)
+
+
+def _batches(rows: Sequence[TableRow], rows_max: int) -> Iterator[list[TableRow]]:
+    batch, size_bytes = list[TableRow](), 0
+    for row in rows:
+        batch.append(row)
+        if (size_bytes := size_bytes + len(msgspec.json.encode(row)) + 1) > _BATCH_BYTES or len(batch) == rows_max:
+            yield batch
+            batch, size_bytes = [], 0
+    if batch:
+        yield batch
