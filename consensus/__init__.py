@@ -6,10 +6,8 @@ Where to find what:
 * ``votes``: votes as messages, who may sign them, and how they become certificates.
 * ``replica``: the timers and the state that both protocols keep, and the steps that a block takes in both.
 * ``pbft/state``: the messages, the records of the vote log, and the state.
-* ``pbft/voting``: the normal case, from a proposal to a committed block.
-* ``pbft/view_change``: replaces a primary.
-* ``pbft/replica``: passes each event to its rule. Start here to follow one. It also has timeouts and restarts.
-* ``raft``: the same files, with ``elections`` instead of ``view_change``.
+* ``pbft/replica``: the rules: the normal case, view changes, timeouts and restarts. Start here to follow an event.
+* ``raft``: the same two files. Its rules have elections instead of view changes.
 
 docs/spec/pbft.md and docs/spec/raft.md state the rules and prove them.
 """

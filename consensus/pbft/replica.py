@@ -1,4 +1,8 @@
-"""The PBFT engine: passes each event to its rule, runs the timers, restarts and catches up (docs/spec/pbft.md)."""
+"""The rules of PBFT: voting on a block, changing the view, timeouts, catching up and restarting (docs/spec/pbft.md).
+
+``Pbft`` passes each event to its rule, so start there to follow one. The rules are functions that change the ``State``
+of ``consensus.pbft.state``, and add effects to it.
+"""
 
 from collections.abc import Callable, Iterable
 from dataclasses import replace
@@ -77,19 +81,331 @@ from consensus.votes import HEIGHTS_HELD, Ask, HaltRecord, Hello, Membership, Pr
 from storage.schema.block import ZERO_DIGEST, Certificate, ValidatorSet, VoteType, transactions_root
 from storage.schema.codec import DecodeError, encode
 
-# --- JOIN view_change -------------------------------------------------------------------------------------------------
-# Changing the view: VIEW-CHANGE, NEW-VIEW, complaints, and views that a certificate proves.
-#
+# --- From an event to its rule ----------------------------------------------------------------------------------------
+
+
+class Pbft(Replica[State]):
+    """One replica of PBFT, or an observer. See :class:`consensus.engine.Engine`."""
+
+    def __init__(
+        self,
+        name: str,
+        chain_id: bytes,
+        validators: ValidatorSet,
+        signer: Signer,
+        *,
+        rotation_blocks: int = 64,
+        handover_height: int = 0,
+        is_seated: bool = True,
+    ) -> None:
+        """Create the replica of a validator, or an observer if ``name`` is not among the validators.
+
+        ``rotation_blocks`` is the chain's parameter of that name. ``handover_height`` is the height at which these
+        validators took over. ``is_seated`` is False if the set contains this member with another key than the signer's.
+        """
+        super().__init__(
+            Membership(name, chain_id, validators, signer, rotation_blocks, handover_height, is_seated=is_seated)
+        )
+
+    def _restore(self, head: CommittedBlock, now_ms: int, on_disk: OnDisk) -> State:
+        state = State(self._members, head, now_ms)
+        restore(state, on_disk)
+        return state
+
+    def _on_event(self, event: Event) -> None:
+        match event:
+            case Received(peer, data):
+                self._on_received(peer, data)
+            case TimerFired(name):
+                on_timer(self.state, name)
+            case WorkWaiting(waiting):
+                self.state.work_waiting = waiting
+            case Neglected(primary):
+                if primary == self.primary:
+                    complain(self.state)
+            case Drafted():
+                on_drafted(self.state, event)
+            case Checked(digest, refusal):
+                on_checked(self.state, digest, refusal)
+            case Executed(digest, result):
+                on_executed(self.state, digest, result)
+            case Advanced():
+                on_advanced(self.state, event)
+            case PeerConnected(peer):
+                position = self._members.positions.get(peer)
+                if position is not None and position != self._members.position:
+                    on_peer_connected(self.state, position)
+
+    def _apply_rules(self) -> None:
+        advance(self.state)
+        update_timers(self.state)
+
+    def _on_received(self, peer: str, data: bytes) -> None:
+        try:
+            message = MESSAGE.decode(data)
+        except DecodeError as error:
+            self.state.effects.append(Fault(peer, f"a message that does not decode: {error.code}"))
+            return
+        epoch, (view, height) = epoch_of(message), view_and_height_of(message)
+        ahead = max((epoch or 0) - self._members.epoch, view - self.state.view, height - self.state.height)
+        if ahead > AHEAD_MAX:
+            self.state.effects.append(
+                Fault(peer, "a message of an epoch, a view or a height that nobody can have reached")
+            )
+            return
+        position = self._sender(peer, epoch)
+        if position is not None:
+            self._dispatch(position, message)
+
+    def _dispatch(self, position: int, message: Message) -> None:
+        state = self.state
+        match message:
+            case Vote():
+                state.note_height(position, message.height - 1)
+                self._on_vote(position, message)
+            case Proposal():
+                self._on_proposal(position, message)
+            case Status():
+                state.note_height(position, message.height)
+                on_status(state, position, message)
+            case ViewChange():
+                on_view_change(state, position, message)
+            case NewView():
+                on_new_view(state, position, message)
+            case Hello():
+                on_hello(state, position, message)
+            case Answer():
+                on_answer(state, position, message)
+            case Complaint():
+                on_complaint(state, position, message)
+
+    def _on_vote(self, position: int, vote: Vote) -> None:
+        is_commit = vote.kind is VoteType.COMMIT
+        primary = self._members.primary(vote.view, vote.height)
+        if vote.signer != position or (vote.result != ZERO_DIGEST) != is_commit:
+            self.state.fault(position, "a vote of another member, or a result in the wrong kind of vote")
+        elif not is_commit and (vote.kind is VoteType.PROPOSAL or position == primary):
+            self.state.fault(position, "a PREPARE of the primary, or a PROPOSAL without its block")
+        else:
+            self._hold(vote)
+
+    def _hold(self, vote: Vote) -> None:
+        contradicted = self.state.ballots.add(vote)
+        if contradicted is not None:
+            accuse(self.state, contradicted, vote)
+        ask_if_ahead(self.state, vote.signer, vote.view, vote.height)
+
+    def _on_proposal(self, position: int, proposal: Proposal) -> None:
+        state, header = self.state, proposal.header
+        if position != self._members.primary(proposal.view, header.height):
+            state.fault(position, "a PROPOSAL from a member that is not its primary")
+            return
+        digest = header.digest()
+        key = (header.height, position)
+        held = state.proposals.get(key)
+        is_newer = held is None or held[0].view < proposal.view
+        if is_newer and proposal.view >= state.view and 0 <= header.height - state.height < HEIGHTS_HELD:
+            state.proposals[key] = (proposal, digest)
+        self._hold(proposal_vote(proposal, digest, position))
+
+
+# --- The normal case: from a proposal to a committed block ------------------------------------------------------------
+# Each rule looks at the state and does its step if it is due. All rules run in order after every event, so messages,
+# checks and executions may arrive in any order.
+
+
+def advance(state: State) -> None:
+    """Apply the rules until nothing more is due."""
+    while True:
+        review_changes(state)
+        adopt(state)
+        check(state)
+        prepare(state)
+        execute(state)
+        note_prepared(state)
+        commit(state)
+        if not decide(state) and not (state.review_due and state.may_vote):
+            return
+
+
+def adopt(state: State) -> None:
+    """Choose the block to vote on: the proposal of this view's primary, or our own if we are the primary."""
+    slot = state.slot
+    if slot.block is not None or not state.entered or state.head.height < state.base:
+        return
+    if slot.prepared is not None and slot.prepared.certificate.view == state.view:
+        set_block(state, slot.blocks[slot.prepared.certificate.digest])
+    elif state.is_primary:
+        adopt_own(state)
+    else:
+        held = state.proposals.get((state.height, state.primary))
+        if held is not None and held[0].view == state.view:
+            adopt_proposal(state, *held)
+
+
+def adopt_own(state: State) -> None:
+    """As the primary: continue with our proposal, repeat the block that the view requires, or ask for a draft."""
+    slot = state.slot
+    own = state.own_vote(VoteType.PREPARE)
+    digest = state.required if own is None else own.digest
+    if digest != ZERO_DIGEST:
+        block = slot.blocks.get(digest) or _block_from_changes(state, digest)
+        if block is not None:
+            set_block(state, block)
+    elif state.may_vote and slot.drafting != (state.view, state.height):
+        slot.drafting = (state.view, state.height)
+        state.effects.append(Draft(state.view, state.height))
+
+
+def _block_from_changes(state: State, digest: bytes) -> Block | None:
+    """Return a block that a VIEW-CHANGE contains."""
+    for _, message in sorted(state.changes.items()):
+        prepared = message.signed.change.prepared
+        if prepared is not None and prepared.certificate.digest == digest:
+            return Block(prepared.header, digest, message.leaves, b"")
+    return None
+
+
+def adopt_proposal(state: State, proposal: Proposal, digest: bytes) -> None:
+    """As a backup: accept a proposal that this view allows. An invalid proposal makes us leave the view."""
+    primary, required, header = state.primary, state.required, proposal.header
+    if required == ZERO_DIGEST and header.first_view != proposal.view:
+        # A block of an earlier view is allowed only by a NEW-VIEW that requires it. That may still arrive.
+        return
+    ballot = state.ballots.ballot(primary, VoteType.PREPARE)
+    if ballot is None or ballot.statement != (state.view, digest, ZERO_DIGEST) or not state.ballots.is_signed(ballot):
+        del state.proposals[(state.height, primary)]
+        return
+    objection = "a proposal of another block than its view requires" if required not in (ZERO_DIGEST, digest) else None
+    objection = objection or header_objection(state, header, len(proposal.leaves))
+    if objection is not None:
+        state.fault(primary, objection)
+        del state.proposals[(state.height, primary)]
+        if state.may_vote:
+            leave(state, state.view + 1, f"the primary sent {objection}")
+        return
+    block = state.slot.blocks.get(digest)
+    if block is None:
+        block = Block(header, digest, proposal.leaves, proposal.bodies)
+    set_block(state, block)
+
+
+def check(state: State) -> None:
+    """Ask the host to check another member's block before we vote for it. Our own draft needs no check."""
+    slot, block = state.slot, state.slot.block
+    if block is None or block.checked or block.refused:
+        return
+    if slot.checking is None or slot.checking.digest != block.digest:
+        certified = _is_certified(state, block)
+        slot.checking = PendingCheck(block.digest, certified)
+        voters = [voter for voter in state.ballots.voters(block.digest) if voter != state.members.position]
+        if slot.prepared is not None and slot.prepared.certificate.digest == block.digest:
+            voters += slot.prepared.certificate.signers
+        holders = dict.fromkeys(state.members.names[voter] for voter in [state.primary, *voters])
+        holders.pop(state.members.name, None)
+        state.effects.append(Check(block.header, block.leaves, block.bodies, certified, tuple(holders)))
+
+
+def _is_certified(state: State, block: Block) -> bool:
+    prepared = state.slot.prepared
+    return block.digest == state.required or (prepared is not None and prepared.certificate.digest == block.digest)
+
+
+def on_checked(state: State, digest: bytes, refusal: str | None) -> None:
+    """Store the host's verdict. If it refuses the block, leave the view."""
+    slot = state.slot
+    asked = slot.checking
+    if asked is None or asked.digest != digest:
+        return
+    slot.checking = None
+    block = slot.blocks.get(digest)
+    if block is None:
+        return
+    if refusal is None:
+        block.checked = True
+        # Attack: a liar sends false bodies to replicas that have the real ones, so that these pass the false ones on.
+        block.bodies = b""
+    elif block is slot.block and (asked.certified or not _is_certified(state, block)):
+        block.refused = True
+        # After each primary was refused once, only the timer ends a view. Otherwise, if clocks differ, views would
+        # change at the speed of the network and fill the vote log.
+        if state.may_vote and state.timeout.failed_views < len(state.members.names):
+            leave(state, state.view + 1, f"this node refused the proposed block: {refusal}")
+
+
+def prepare(state: State) -> None:
+    """Vote once for each view and height: as the primary with the proposal, as a backup with PREPARE."""
+    block = state.slot.block
+    if block is None or not block.checked or not state.may_vote or state.own_vote(VoteType.PREPARE) is not None:
+        return
+    kind = VoteType.PROPOSAL if state.is_primary else VoteType.PREPARE
+    vote = state.members.vote(kind, state.view, state.height, block.digest)
+    state.votes[(False, state.view, state.height)] = vote
+    state.ballots.add(vote, verified=True)
+    if kind is VoteType.PREPARE:
+        state.broadcast(vote, after=state.persist(VoteRecord(vote, None, ())))
+        return
+    token = state.persist(VoteRecord(vote, block.header, block.leaves), bodies_of=block.digest)
+    state.broadcast(Proposal(state.view, block.header, block.leaves, block.bodies, vote.signature), after=token)
+
+
+def note_prepared(state: State) -> None:
+    """Keep the prepared certificate once a quorum has voted for the block in this view."""
+    slot, block = state.slot, state.slot.block
+    if block is None or not block.checked:
+        return
+    if slot.prepared is None or slot.prepared.certificate.view < state.view:
+        certificate = state.ballots.prepared(state.view, block.digest)
+        if certificate is not None:
+            slot.prepared = Prepared(certificate, block.header)
+            slot.prepared_logged = False
+
+
+def commit(state: State) -> None:
+    """Vote to commit a block that is prepared in this view and executed. First log its certificate and bodies."""
+    slot = state.slot
+    if slot.prepared is None or slot.executed is None or not state.may_vote or not state.entered:
+        return
+    certificate = slot.prepared.certificate
+    if certificate.view != state.view or certificate.digest != slot.executed[0]:
+        return
+    if state.own_vote(VoteType.COMMIT) is not None:
+        return
+    vote = state.members.vote(VoteType.COMMIT, state.view, state.height, *slot.executed)
+    state.votes[(True, state.view, state.height)] = vote
+    state.ballots.add(vote, verified=True)
+    promise = VoteRecord(vote, None, ())
+    slot.commit_token = state.persist(*state.prepared_records(), promise, bodies_of=certificate.digest)
+    state.broadcast(vote, after=slot.commit_token)
+
+
+def decide(state: State) -> bool:
+    """Commit the block that a quorum of COMMITs names, if our result is the same. Return True if it was committed."""
+    decided = decided_block(state)
+    if decided is None:
+        return False
+    block, certificate = decided
+    latency_ms = None if state.slot.adopted_ms is None else state.now_ms - state.slot.adopted_ms
+    state.effects.append(Deliver(block.header, block.leaves, certificate, state.slot.commit_token))
+    finish_height(state, certificate, latency_ms)
+    return True
+
+
+def finish_height(state: State, certificate: Certificate, latency_ms: int | None = None) -> None:
+    """Make a committed block the head. Either this replica has decided it, or the host has caught up."""
+    state.enter_next_height(CommittedBlock(certificate.height, certificate.digest, certificate.result, certificate))
+    state.timeout.committed(latency_ms)
+    enter_proven(state, certificate)
+    state.truncate()
+    if state.timers.is_set(BLOCK):
+        state.timers.set(BLOCK, state.now_ms + state.timeout.current_ms() // 2)
+
+
+# --- Changing the view ------------------------------------------------------------------------------------------------
 # The view number only grows. After a replica has asked for a later view, it does not vote in an earlier one again, even
-# after a restart. It still accepts commit certificates of any view. If it left alone, the others follow it after a while.
-#
-# ``select`` computes what a new view may propose from the changes of a quorum. The certificate of the highest view wins.
-# If a block was committed in an earlier view, any quorum of changes contains an honest member that has prepared it in
-# that view or a later one, or has committed it, and that says so.
-#
-# Complaints are against a primary that proposes blocks but leaves out certain transactions, which the block timer cannot
-# notice. Complaints of f members change nothing, so neither f liars nor one faulty host can end a view. Of f + 1 members
-# that complain at least one is honest, so everyone who receives their complaints leaves the view.
+# after a restart. It still accepts commit certificates of any view. If it left alone, the others follow it after a
+# while.
+
 
 VIEW_MS_MIN = 10_000
 
@@ -321,6 +637,12 @@ def ask_if_ahead(state: State, position: int, view: int, height: int) -> None:
         ask_for_help(state, position)
 
 
+# --- What a new view may propose, and whether it is valid -------------------------------------------------------------
+# ``select`` computes what a new view may propose from the changes of a quorum. The certificate of the highest view
+# wins. If a block was committed in an earlier view, any quorum of changes contains an honest member that has prepared
+# it in that view or a later one, or has committed it, and that says so.
+
+
 def select(changes: Iterable[SignedChange]) -> tuple[int, Prepared | None]:
     """Return the height on which the view opens, and the block that it must propose again above it, if any.
 
@@ -386,6 +708,12 @@ def new_view_objection(members: Membership, new_view: NewView, is_known: Callabl
     return None
 
 
+# --- Complaints -------------------------------------------------------------------------------------------------------
+# Complaints are against a primary that proposes blocks but leaves out certain transactions, which the block timer
+# cannot notice. Complaints of f members change nothing, so neither f liars nor one faulty host can end a view. Of f + 1
+# members that complain at least one is honest, so everyone who receives their complaints leaves the view.
+
+
 def complain(state: State) -> None:
     """Broadcast that our host has found the primary to leave out transactions."""
     if state.members.position is None or state.is_primary or not state.entered or not state.may_vote:
@@ -408,328 +736,6 @@ def _count_complaint(state: State, position: int) -> None:
     state.complaints.add(position)
     if len(state.complaints) > state.members.faults_tolerated and state.entered and state.may_vote:
         leave(state, state.view + 1, "the primary keeps leaving out transactions")
-
-
-# --- JOIN voting ------------------------------------------------------------------------------------------------------
-# The normal case: from a proposal to a committed block.
-#
-# Each rule looks at the state and does its step if it is due. All rules run in order after every event, so messages,
-# checks and executions may arrive in any order.
-
-
-def advance(state: State) -> None:
-    """Apply the rules until nothing more is due."""
-    while True:
-        review_changes(state)
-        adopt(state)
-        check(state)
-        prepare(state)
-        execute(state)
-        note_prepared(state)
-        commit(state)
-        if not decide(state) and not (state.review_due and state.may_vote):
-            return
-
-
-def adopt(state: State) -> None:
-    """Choose the block to vote on: the proposal of this view's primary, or our own if we are the primary."""
-    slot = state.slot
-    if slot.block is not None or not state.entered or state.head.height < state.base:
-        return
-    if slot.prepared is not None and slot.prepared.certificate.view == state.view:
-        set_block(state, slot.blocks[slot.prepared.certificate.digest])
-    elif state.is_primary:
-        adopt_own(state)
-    else:
-        held = state.proposals.get((state.height, state.primary))
-        if held is not None and held[0].view == state.view:
-            adopt_proposal(state, *held)
-
-
-def adopt_own(state: State) -> None:
-    """As the primary: continue with our proposal, repeat the block that the view requires, or ask for a draft."""
-    slot = state.slot
-    own = state.own_vote(VoteType.PREPARE)
-    digest = state.required if own is None else own.digest
-    if digest != ZERO_DIGEST:
-        block = slot.blocks.get(digest) or _block_from_changes(state, digest)
-        if block is not None:
-            set_block(state, block)
-    elif state.may_vote and slot.drafting != (state.view, state.height):
-        slot.drafting = (state.view, state.height)
-        state.effects.append(Draft(state.view, state.height))
-
-
-def _block_from_changes(state: State, digest: bytes) -> Block | None:
-    """Return a block that a VIEW-CHANGE contains."""
-    for _, message in sorted(state.changes.items()):
-        prepared = message.signed.change.prepared
-        if prepared is not None and prepared.certificate.digest == digest:
-            return Block(prepared.header, digest, message.leaves, b"")
-    return None
-
-
-def adopt_proposal(state: State, proposal: Proposal, digest: bytes) -> None:
-    """As a backup: accept a proposal that this view allows. An invalid proposal makes us leave the view."""
-    primary, required, header = state.primary, state.required, proposal.header
-    if required == ZERO_DIGEST and header.first_view != proposal.view:
-        # A block of an earlier view is allowed only by a NEW-VIEW that requires it. That may still arrive.
-        return
-    ballot = state.ballots.ballot(primary, VoteType.PREPARE)
-    if ballot is None or ballot.statement != (state.view, digest, ZERO_DIGEST) or not state.ballots.is_signed(ballot):
-        del state.proposals[(state.height, primary)]
-        return
-    objection = "a proposal of another block than its view requires" if required not in (ZERO_DIGEST, digest) else None
-    objection = objection or header_objection(state, header, len(proposal.leaves))
-    if objection is not None:
-        state.fault(primary, objection)
-        del state.proposals[(state.height, primary)]
-        if state.may_vote:
-            leave(state, state.view + 1, f"the primary sent {objection}")
-        return
-    block = state.slot.blocks.get(digest)
-    if block is None:
-        block = Block(header, digest, proposal.leaves, proposal.bodies)
-    set_block(state, block)
-
-
-def check(state: State) -> None:
-    """Ask the host to check another member's block before we vote for it. Our own draft needs no check."""
-    slot, block = state.slot, state.slot.block
-    if block is None or block.checked or block.refused:
-        return
-    if slot.checking is None or slot.checking.digest != block.digest:
-        certified = _is_certified(state, block)
-        slot.checking = PendingCheck(block.digest, certified)
-        voters = [voter for voter in state.ballots.voters(block.digest) if voter != state.members.position]
-        if slot.prepared is not None and slot.prepared.certificate.digest == block.digest:
-            voters += slot.prepared.certificate.signers
-        holders = dict.fromkeys(state.members.names[voter] for voter in [state.primary, *voters])
-        holders.pop(state.members.name, None)
-        state.effects.append(Check(block.header, block.leaves, block.bodies, certified, tuple(holders)))
-
-
-def _is_certified(state: State, block: Block) -> bool:
-    prepared = state.slot.prepared
-    return block.digest == state.required or (prepared is not None and prepared.certificate.digest == block.digest)
-
-
-def on_checked(state: State, digest: bytes, refusal: str | None) -> None:
-    """Store the host's verdict. If it refuses the block, leave the view."""
-    slot = state.slot
-    asked = slot.checking
-    if asked is None or asked.digest != digest:
-        return
-    slot.checking = None
-    block = slot.blocks.get(digest)
-    if block is None:
-        return
-    if refusal is None:
-        block.checked = True
-        # Attack: a liar sends false bodies to replicas that have the real ones, so that these pass the false ones on.
-        block.bodies = b""
-    elif block is slot.block and (asked.certified or not _is_certified(state, block)):
-        block.refused = True
-        # After each primary was refused once, only the timer ends a view. Otherwise, if clocks differ, views would
-        # change at the speed of the network and fill the vote log.
-        if state.may_vote and state.timeout.failed_views < len(state.members.names):
-            leave(state, state.view + 1, f"this node refused the proposed block: {refusal}")
-
-
-def prepare(state: State) -> None:
-    """Vote once for each view and height: as the primary with the proposal, as a backup with PREPARE."""
-    block = state.slot.block
-    if block is None or not block.checked or not state.may_vote or state.own_vote(VoteType.PREPARE) is not None:
-        return
-    kind = VoteType.PROPOSAL if state.is_primary else VoteType.PREPARE
-    vote = state.members.vote(kind, state.view, state.height, block.digest)
-    state.votes[(False, state.view, state.height)] = vote
-    state.ballots.add(vote, verified=True)
-    if kind is VoteType.PREPARE:
-        state.broadcast(vote, after=state.persist(VoteRecord(vote, None, ())))
-        return
-    token = state.persist(VoteRecord(vote, block.header, block.leaves), bodies_of=block.digest)
-    state.broadcast(Proposal(state.view, block.header, block.leaves, block.bodies, vote.signature), after=token)
-
-
-def note_prepared(state: State) -> None:
-    """Keep the prepared certificate once a quorum has voted for the block in this view."""
-    slot, block = state.slot, state.slot.block
-    if block is None or not block.checked:
-        return
-    if slot.prepared is None or slot.prepared.certificate.view < state.view:
-        certificate = state.ballots.prepared(state.view, block.digest)
-        if certificate is not None:
-            slot.prepared = Prepared(certificate, block.header)
-            slot.prepared_logged = False
-
-
-def commit(state: State) -> None:
-    """Vote to commit a block that is prepared in this view and executed. First log its certificate and bodies."""
-    slot = state.slot
-    if slot.prepared is None or slot.executed is None or not state.may_vote or not state.entered:
-        return
-    certificate = slot.prepared.certificate
-    if certificate.view != state.view or certificate.digest != slot.executed[0]:
-        return
-    if state.own_vote(VoteType.COMMIT) is not None:
-        return
-    vote = state.members.vote(VoteType.COMMIT, state.view, state.height, *slot.executed)
-    state.votes[(True, state.view, state.height)] = vote
-    state.ballots.add(vote, verified=True)
-    promise = VoteRecord(vote, None, ())
-    slot.commit_token = state.persist(*state.prepared_records(), promise, bodies_of=certificate.digest)
-    state.broadcast(vote, after=slot.commit_token)
-
-
-def decide(state: State) -> bool:
-    """Commit the block that a quorum of COMMITs names, if our result is the same. Return True if it was committed."""
-    decided = decided_block(state)
-    if decided is None:
-        return False
-    block, certificate = decided
-    latency_ms = None if state.slot.adopted_ms is None else state.now_ms - state.slot.adopted_ms
-    state.effects.append(Deliver(block.header, block.leaves, certificate, state.slot.commit_token))
-    finish_height(state, certificate, latency_ms)
-    return True
-
-
-def finish_height(state: State, certificate: Certificate, latency_ms: int | None = None) -> None:
-    """Make a committed block the head. Either this replica has decided it, or the host has caught up."""
-    state.enter_next_height(CommittedBlock(certificate.height, certificate.digest, certificate.result, certificate))
-    state.timeout.committed(latency_ms)
-    enter_proven(state, certificate)
-    state.truncate()
-    if state.timers.is_set(BLOCK):
-        state.timers.set(BLOCK, state.now_ms + state.timeout.current_ms() // 2)
-
-
-# --- JOIN replica -----------------------------------------------------------------------------------------------------
-
-
-class Pbft(Replica[State]):
-    """One replica of PBFT, or an observer. See :class:`consensus.engine.Engine`."""
-
-    def __init__(
-        self,
-        name: str,
-        chain_id: bytes,
-        validators: ValidatorSet,
-        signer: Signer,
-        *,
-        rotation_blocks: int = 64,
-        handover_height: int = 0,
-        is_seated: bool = True,
-    ) -> None:
-        """Create the replica of a validator, or an observer if ``name`` is not among the validators.
-
-        ``rotation_blocks`` is the chain's parameter of that name. ``handover_height`` is the height at which these
-        validators took over. ``is_seated`` is False if the set contains this member with another key than the signer's.
-        """
-        super().__init__(
-            Membership(name, chain_id, validators, signer, rotation_blocks, handover_height, is_seated=is_seated)
-        )
-
-    def _restore(self, head: CommittedBlock, now_ms: int, on_disk: OnDisk) -> State:
-        state = State(self._members, head, now_ms)
-        restore(state, on_disk)
-        return state
-
-    def _on_event(self, event: Event) -> None:
-        match event:
-            case Received(peer, data):
-                self._on_received(peer, data)
-            case TimerFired(name):
-                on_timer(self.state, name)
-            case WorkWaiting(waiting):
-                self.state.work_waiting = waiting
-            case Neglected(primary):
-                if primary == self.primary:
-                    complain(self.state)
-            case Drafted():
-                on_drafted(self.state, event)
-            case Checked(digest, refusal):
-                on_checked(self.state, digest, refusal)
-            case Executed(digest, result):
-                on_executed(self.state, digest, result)
-            case Advanced():
-                on_advanced(self.state, event)
-            case PeerConnected(peer):
-                position = self._members.positions.get(peer)
-                if position is not None and position != self._members.position:
-                    on_peer_connected(self.state, position)
-
-    def _apply_rules(self) -> None:
-        advance(self.state)
-        update_timers(self.state)
-
-    def _on_received(self, peer: str, data: bytes) -> None:
-        try:
-            message = MESSAGE.decode(data)
-        except DecodeError as error:
-            self.state.effects.append(Fault(peer, f"a message that does not decode: {error.code}"))
-            return
-        epoch, (view, height) = epoch_of(message), view_and_height_of(message)
-        ahead = max((epoch or 0) - self._members.epoch, view - self.state.view, height - self.state.height)
-        if ahead > AHEAD_MAX:
-            self.state.effects.append(
-                Fault(peer, "a message of an epoch, a view or a height that nobody can have reached")
-            )
-            return
-        position = self._sender(peer, epoch)
-        if position is not None:
-            self._dispatch(position, message)
-
-    def _dispatch(self, position: int, message: Message) -> None:
-        state = self.state
-        match message:
-            case Vote():
-                state.note_height(position, message.height - 1)
-                self._on_vote(position, message)
-            case Proposal():
-                self._on_proposal(position, message)
-            case Status():
-                state.note_height(position, message.height)
-                on_status(state, position, message)
-            case ViewChange():
-                on_view_change(state, position, message)
-            case NewView():
-                on_new_view(state, position, message)
-            case Hello():
-                on_hello(state, position, message)
-            case Answer():
-                on_answer(state, position, message)
-            case Complaint():
-                on_complaint(state, position, message)
-
-    def _on_vote(self, position: int, vote: Vote) -> None:
-        is_commit = vote.kind is VoteType.COMMIT
-        primary = self._members.primary(vote.view, vote.height)
-        if vote.signer != position or (vote.result != ZERO_DIGEST) != is_commit:
-            self.state.fault(position, "a vote of another member, or a result in the wrong kind of vote")
-        elif not is_commit and (vote.kind is VoteType.PROPOSAL or position == primary):
-            self.state.fault(position, "a PREPARE of the primary, or a PROPOSAL without its block")
-        else:
-            self._hold(vote)
-
-    def _hold(self, vote: Vote) -> None:
-        contradicted = self.state.ballots.add(vote)
-        if contradicted is not None:
-            accuse(self.state, contradicted, vote)
-        ask_if_ahead(self.state, vote.signer, vote.view, vote.height)
-
-    def _on_proposal(self, position: int, proposal: Proposal) -> None:
-        state, header = self.state, proposal.header
-        if position != self._members.primary(proposal.view, header.height):
-            state.fault(position, "a PROPOSAL from a member that is not its primary")
-            return
-        digest = header.digest()
-        key = (header.height, position)
-        held = state.proposals.get(key)
-        is_newer = held is None or held[0].view < proposal.view
-        if is_newer and proposal.view >= state.view and 0 <= header.height - state.height < HEIGHTS_HELD:
-            state.proposals[key] = (proposal, digest)
-        self._hold(proposal_vote(proposal, digest, position))
 
 
 # --- Timeouts ---------------------------------------------------------------------------------------------------------

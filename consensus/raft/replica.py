@@ -1,4 +1,8 @@
-"""The Raft engine: passes each event to its rule, runs the timers, restarts and catches up (docs/spec/raft.md)."""
+"""The rules of Raft: voting on a block, reads, elections, timeouts, catching up and restarting (docs/spec/raft.md).
+
+``Raft`` passes each event to its rule, so start there to follow one. The rules are functions that change the ``State``
+of ``consensus.raft.state``, and add effects to it.
+"""
 
 from consensus.engine import (
     Accuse,
@@ -71,9 +75,146 @@ from consensus.votes import HEIGHTS_HELD, Ask, HaltRecord, Hello, Membership, Pr
 from storage.schema.block import ZERO_DIGEST, Certificate, ValidatorSet, VoteType
 from storage.schema.codec import DecodeError, encode
 
-# --- JOIN voting ------------------------------------------------------------------------------------------------------
-# The normal case: a majority accepts and executes the leader's block, and confirms reads.
-#
+# --- From an event to its rule ----------------------------------------------------------------------------------------
+
+
+class Raft(Replica[State]):
+    """One replica of Raft, or an observer. See :class:`consensus.engine.Engine`. A view is a term here."""
+
+    def __init__(
+        self,
+        name: str,
+        chain_id: bytes,
+        validators: ValidatorSet,
+        signer: Signer,
+        *,
+        handover_height: int = 0,
+        is_seated: bool = True,
+    ) -> None:
+        """Create the replica of a validator, or an observer if ``name`` is not among the validators.
+
+        ``handover_height`` is the height at which these validators took over. ``is_seated`` is False if the set
+        contains this member with another key than the signer's. The leader does not rotate by height: each term has one
+        leader.
+        """
+        super().__init__(Membership(name, chain_id, validators, signer, 0, handover_height, is_seated=is_seated))
+
+    def _restore(self, head: CommittedBlock, now_ms: int, on_disk: OnDisk) -> State:
+        state = State(self._members, head, now_ms)
+        restore(state, on_disk)
+        return state
+
+    def _on_event(self, event: Event) -> None:
+        state = self.state
+        match event:
+            case Received(peer, data):
+                self._on_received(peer, data)
+            case TimerFired(name):
+                on_timer(state, name)
+            case WorkWaiting(waiting):
+                state.work_waiting = waiting
+            case Drafted():
+                on_drafted(state, event)
+            case Checked(digest, refusal):
+                on_checked(state, digest, refusal)
+            case Executed(digest, result):
+                on_executed(state, digest, result)
+            case Advanced():
+                on_advanced(state, event)
+            case PeerConnected(peer):
+                position = self._members.positions.get(peer)
+                if position is not None and position != self._members.position:
+                    on_peer_connected(state, position)
+            case Leaving():
+                state.leaving = True
+                state.slot.drafting = None  # Ignore the draft that the host may still be building.
+            case Confirm(number):
+                start_read(state, number)
+            case _:
+                pass  # Neglected: under Raft nobody lies, so the leader leaves nothing out.
+
+    def _apply_rules(self) -> None:
+        advance(self.state)
+        update_timers(self.state)
+
+    def _on_received(self, peer: str, data: bytes) -> None:
+        try:
+            message = MESSAGE.decode(data)
+        except DecodeError as error:
+            self.state.effects.append(Fault(peer, f"a message that does not decode: {error.code}"))
+            return
+        if term_of(message) > self.state.view + TERMS_AHEAD_MAX:
+            self.state.effects.append(Fault(peer, "a term that no election can have reached"))
+            return
+        position = self._sender(peer, epoch_of(message))
+        if position is not None:
+            self._dispatch(position, message)
+
+    def _dispatch(self, position: int, message: Message) -> None:
+        state = self.state
+        # A pre-vote only asks about its term. Nobody is bound to it yet.
+        if not isinstance(message, Candidacy | Support) or message.binding:
+            state.highest_term = max(state.highest_term, term_of(message))
+        match message:
+            case Vote():
+                state.note_height(position, message.height - 1)
+                self._on_vote(position, message)
+            case Proposal():
+                self._on_proposal(position, message)
+            case Status():
+                state.note_height(position, message.height)
+                on_status(state, position, message)
+            case Candidacy():
+                on_candidacy(state, position, message)
+            case Support():
+                on_support(state, position, message)
+            case Hello():
+                on_hello(state, position, message)
+            case Answer():
+                on_answer(state, position, message)
+            case TakeOver():
+                on_take_over(state, position, message)
+            case Read():
+                on_read(state, position, message)
+            case ReadAnswer():
+                on_read_answer(state, position, message)
+
+    def _on_vote(self, position: int, vote: Vote) -> None:
+        if vote.signer != position or vote.kind is not VoteType.COMMIT or vote.result == ZERO_DIGEST:
+            self.state.fault(position, "a vote of another member, or not to commit, or without a result")
+        else:
+            self._hold(vote)
+
+    def _hold(self, vote: Vote) -> None:
+        state = self.state
+        held = state.ballots.add(vote)
+        if held is not None and vote.signer not in state.slot.accused:
+            # Under Raft nobody lies, but two machines with the same key do this.
+            state.slot.accused.add(vote.signer)
+            state.effects.append(Accuse(self._members.names[vote.signer], encode(held), encode(vote)))
+        if vote.view > state.view or vote.height > state.height + 1:
+            ask_for_help(state, vote.signer)
+
+    def _on_proposal(self, position: int, proposal: Proposal) -> None:
+        state, header = self.state, proposal.header
+        if position != self._members.primary(proposal.view, header.height):
+            state.fault(position, "a PROPOSAL from a member that does not lead its term")
+            return
+        if proposal.view < state.view:
+            if self._members.position is not None:
+                state.send(position, status(state, Ask.NOBODY))
+            return
+        state.follow(proposal.view)
+        digest = header.digest()
+        key = (header.height, position)
+        held = state.proposals.get(key)
+        is_newer = held is None or held[0].view < proposal.view
+        if is_newer and 0 <= header.height - state.height < HEIGHTS_HELD:
+            state.proposals[key] = (proposal, digest)
+        self._hold(proposal_vote(proposal, digest, position))
+
+
+# --- The normal case: a majority accepts and executes the leader's block ----------------------------------------------
 # A COMMIT says that its signer has the block, its bodies and its result on disk. Votes of different terms are never
 # counted together. So a block of an earlier leader is committed only after it was proposed again in a later term.
 
@@ -279,12 +420,12 @@ def _finish_if_answered(state: State, number: bytes) -> None:
         state.effects.append(Confirmed(number, height))
 
 
-# --- JOIN elections ---------------------------------------------------------------------------------------------------
-# Elections: ask for support (pre-vote), stand for election, support a candidate, and start to lead.
+# --- Elections --------------------------------------------------------------------------------------------------------
+# A member asks for support (pre-vote), stands for election, and starts to lead.
 #
-# Each term belongs to one member, so two candidates never share the votes of a term. The member that gets a majority for
-# the higher term leads. A member supports only candidates whose log goes at least as far as its own, and does not vote in
-# a lower term afterwards.
+# Each term belongs to one member, so two candidates never share the votes of a term. The member that gets a majority
+# for the higher term leads. A member supports only candidates whose log goes at least as far as its own, and does not
+# vote in a lower term afterwards.
 
 
 def next_term(state: State) -> int:
@@ -398,145 +539,6 @@ def on_take_over(state: State, position: int, message: TakeOver) -> None:
     """Stand for election at once, because our leader is about to stop."""
     if message.view == state.view and position == state.primary and state.may_vote and state.entered:
         stand_for_election(state, next_term(state), "the leader is about to stop")
-
-
-# --- JOIN replica -----------------------------------------------------------------------------------------------------
-
-
-class Raft(Replica[State]):
-    """One replica of Raft, or an observer. See :class:`consensus.engine.Engine`. A view is a term here."""
-
-    def __init__(
-        self,
-        name: str,
-        chain_id: bytes,
-        validators: ValidatorSet,
-        signer: Signer,
-        *,
-        handover_height: int = 0,
-        is_seated: bool = True,
-    ) -> None:
-        """Create the replica of a validator, or an observer if ``name`` is not among the validators.
-
-        ``handover_height`` is the height at which these validators took over. ``is_seated`` is False if the set
-        contains this member with another key than the signer's. The leader does not rotate by height: each term has one
-        leader.
-        """
-        super().__init__(Membership(name, chain_id, validators, signer, 0, handover_height, is_seated=is_seated))
-
-    def _restore(self, head: CommittedBlock, now_ms: int, on_disk: OnDisk) -> State:
-        state = State(self._members, head, now_ms)
-        restore(state, on_disk)
-        return state
-
-    def _on_event(self, event: Event) -> None:
-        state = self.state
-        match event:
-            case Received(peer, data):
-                self._on_received(peer, data)
-            case TimerFired(name):
-                on_timer(state, name)
-            case WorkWaiting(waiting):
-                state.work_waiting = waiting
-            case Drafted():
-                on_drafted(state, event)
-            case Checked(digest, refusal):
-                on_checked(state, digest, refusal)
-            case Executed(digest, result):
-                on_executed(state, digest, result)
-            case Advanced():
-                on_advanced(state, event)
-            case PeerConnected(peer):
-                position = self._members.positions.get(peer)
-                if position is not None and position != self._members.position:
-                    on_peer_connected(state, position)
-            case Leaving():
-                state.leaving = True
-                state.slot.drafting = None  # Ignore the draft that the host may still be building.
-            case Confirm(number):
-                start_read(state, number)
-            case _:
-                pass  # Neglected: under Raft nobody lies, so the leader leaves nothing out.
-
-    def _apply_rules(self) -> None:
-        advance(self.state)
-        update_timers(self.state)
-
-    def _on_received(self, peer: str, data: bytes) -> None:
-        try:
-            message = MESSAGE.decode(data)
-        except DecodeError as error:
-            self.state.effects.append(Fault(peer, f"a message that does not decode: {error.code}"))
-            return
-        if term_of(message) > self.state.view + TERMS_AHEAD_MAX:
-            self.state.effects.append(Fault(peer, "a term that no election can have reached"))
-            return
-        position = self._sender(peer, epoch_of(message))
-        if position is not None:
-            self._dispatch(position, message)
-
-    def _dispatch(self, position: int, message: Message) -> None:
-        state = self.state
-        # A pre-vote only asks about its term. Nobody is bound to it yet.
-        if not isinstance(message, Candidacy | Support) or message.binding:
-            state.highest_term = max(state.highest_term, term_of(message))
-        match message:
-            case Vote():
-                state.note_height(position, message.height - 1)
-                self._on_vote(position, message)
-            case Proposal():
-                self._on_proposal(position, message)
-            case Status():
-                state.note_height(position, message.height)
-                on_status(state, position, message)
-            case Candidacy():
-                on_candidacy(state, position, message)
-            case Support():
-                on_support(state, position, message)
-            case Hello():
-                on_hello(state, position, message)
-            case Answer():
-                on_answer(state, position, message)
-            case TakeOver():
-                on_take_over(state, position, message)
-            case Read():
-                on_read(state, position, message)
-            case ReadAnswer():
-                on_read_answer(state, position, message)
-
-    def _on_vote(self, position: int, vote: Vote) -> None:
-        if vote.signer != position or vote.kind is not VoteType.COMMIT or vote.result == ZERO_DIGEST:
-            self.state.fault(position, "a vote of another member, or not to commit, or without a result")
-        else:
-            self._hold(vote)
-
-    def _hold(self, vote: Vote) -> None:
-        state = self.state
-        held = state.ballots.add(vote)
-        if held is not None and vote.signer not in state.slot.accused:
-            # Under Raft nobody lies, but two machines with the same key do this.
-            state.slot.accused.add(vote.signer)
-            state.effects.append(Accuse(self._members.names[vote.signer], encode(held), encode(vote)))
-        if vote.view > state.view or vote.height > state.height + 1:
-            ask_for_help(state, vote.signer)
-
-    def _on_proposal(self, position: int, proposal: Proposal) -> None:
-        state, header = self.state, proposal.header
-        if position != self._members.primary(proposal.view, header.height):
-            state.fault(position, "a PROPOSAL from a member that does not lead its term")
-            return
-        if proposal.view < state.view:
-            if self._members.position is not None:
-                state.send(position, status(state, Ask.NOBODY))
-            return
-        state.follow(proposal.view)
-        digest = header.digest()
-        key = (header.height, position)
-        held = state.proposals.get(key)
-        is_newer = held is None or held[0].view < proposal.view
-        if is_newer and 0 <= header.height - state.height < HEIGHTS_HELD:
-            state.proposals[key] = (proposal, digest)
-        self._hold(proposal_vote(proposal, digest, position))
 
 
 # --- Timeouts ---------------------------------------------------------------------------------------------------------
