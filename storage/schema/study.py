@@ -1,4 +1,9 @@
-"""Calls and events about research: studies, patients' research rules, participants and results."""
+"""Calls and events about research, and the meaning of their terms: which studies a patient's research rule permits.
+
+The meaning is here, not in ``node.contracts.study``, because the ledger cannot read a sealed rule. The patient's wallet
+and hospital compare it with studies themselves, and must get the same result as the ledger does for a public rule.
+A wallet may not import ``node.contracts``.
+"""
 
 from collections.abc import Sequence
 from typing import Annotated, Protocol
@@ -502,8 +507,8 @@ StudyEvent = (
 )
 
 
-# --- Comparing a research rule with a study ---------------------------------------------------------------------------
-# The ledger does this for public rules. For sealed rules, the patient's wallet and hospital use the same functions.
+# --- What terms mean: valid terms, and the studies that a rule permits ------------------------------------------------
+# The ledger, the patient's wallet and their hospital all use these functions. Changing one changes the ledger's rules.
 
 
 class StudyFacts(Protocol):
