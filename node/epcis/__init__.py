@@ -1,6 +1,11 @@
 """EPCIS 2.0: the events that trading partners send each other about products, and their acts on the ledger.
 
-``document`` reads a file into the events of ``model``, and ``capture`` takes them one by one. ``meaning`` reads what an
-event says, ``comparison`` compares that with the ledger, and ``acts`` submits the missing calls. ``store`` keeps each
-event under the hash from ``event_id``. ``transformations`` follows packs that were made from others.
+| file | job |
+|---|---|
+| ``model`` | defines events as GS1 does: structure, words, rules, and the hash that identifies one |
+| ``document`` | reads a file in JSON or XML into events |
+| ``capture`` | takes the events of a document one by one; start here |
+| ``comparison`` | reads what an event says about goods, and compares that with the ledger |
+| ``acts`` | submits the missing calls, and follows packs that were made from others |
+| ``store`` | keeps each event under its hash, and answers queries |
 """

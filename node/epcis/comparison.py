@@ -1,6 +1,7 @@
-"""Compares an event with the ledger: which part it can prove, whose act it is, and whether it is there already.
+"""Reads what an event says about goods, and compares that with the ledger.
 
-``acts`` submits the calls for what is still missing.
+The sections on reading use only the event. Those on comparing tell which part of it the ledger can prove, whose act it
+is, and whether it is there already. ``acts`` submits the calls for what is still missing.
 """
 
 import re
@@ -56,10 +57,7 @@ from storage.schema.product_state import (
     meet,
 )
 
-# --- JOIN meaning -----------------------------------------------------------------------------------------------------
-# Reads what an event says about goods: the step, the packs, their condition and their lot. It asks no ledger.
-
-# --- The condition of goods -------------------------------------------------------------------------------------------
+# --- Reading: the condition of goods ----------------------------------------------------------------------------------
 # An event's ``disposition`` describes the goods at the time of the event. A ``persistentDisposition`` stays true until
 # another event unsets it.
 
@@ -132,7 +130,7 @@ def _short_word(word: str, vocabulary: Vocabulary) -> str:
     return address_of(word, vocabulary).removeprefix(vocabulary.address)
 
 
-# --- Business steps ---------------------------------------------------------------------------------------------------
+# --- Reading: business steps ------------------------------------------------------------------------------------------
 # Goods leave their sender with ``departing``, and change hands with ``accepting``. Systems that do not report these
 # moments separately use ``shipping`` or ``consigning``, and ``receiving``.
 
@@ -155,7 +153,7 @@ def step_of(event: AnyEvent) -> str | None:
     return _short_word(event.biz_step, BUSINESS_STEP) if event.biz_step else None
 
 
-# --- Packs, containers and lots ---------------------------------------------------------------------------------------
+# --- Reading: packs, containers and lots ------------------------------------------------------------------------------
 
 
 class Named(NamedTuple):
@@ -187,7 +185,7 @@ def lots_in(quantities: Iterable[Quantity]) -> list[Mapping[str, str]]:
     return [elements for elements in classes if "01" in elements and "10" in elements]
 
 
-# --- The lot and the expiry of new packs ------------------------------------------------------------------------------
+# --- Reading: the lot and the expiry of new packs ---------------------------------------------------------------------
 # They are in GS1's current fields, or where older systems write them.
 
 
@@ -252,7 +250,7 @@ def last_second(expiry: str) -> int:
         raise TradeError("epcis.incomplete", "an expiry is a day, YYYY-MM-DD, or a month, YYYY-MM", "ilmd") from None
 
 
-# --- Later shipments of the same goods --------------------------------------------------------------------------------
+# --- Reading: later shipments of the same goods -----------------------------------------------------------------------
 
 
 class Shipment(NamedTuple):
@@ -312,9 +310,7 @@ def _names(event: AnyEvent) -> set[str]:
     return {canonical_uri(uri) for role, uri in things_of(event) if role in ("epc", "parent", "input")}
 
 
-# --- JOIN comparison --------------------------------------------------------------------------------------------------
-
-# --- What the ledger does not prove -----------------------------------------------------------------------------------
+# --- Comparing: what the ledger does not prove ------------------------------------------------------------------------
 # What the ledger does not prove is stored as an observation of the event's sender, in the field ``observed``.
 
 
@@ -344,7 +340,7 @@ class UnprovenError(Exception):
         self.transactions = transactions
 
 
-# --- The part that the ledger can prove -------------------------------------------------------------------------------
+# --- Comparing: the part that the ledger can prove --------------------------------------------------------------------
 
 
 Contents = Mapping[str, tuple[str, ...]]
@@ -521,7 +517,7 @@ def _is_sscc(uri: str | None) -> bool:
     return uri is not None and "00" in (identifiers(uri) or {})
 
 
-# --- Whose act an event is --------------------------------------------------------------------------------------------
+# --- Comparing: whose act an event is ---------------------------------------------------------------------------------
 
 
 TOLD_TRIES = 50
@@ -765,7 +761,7 @@ class Origin:
             return False
 
 
-# --- The condition of goods -------------------------------------------------------------------------------------------
+# --- Comparing: the condition of goods --------------------------------------------------------------------------------
 
 
 class Conditions:
@@ -887,7 +883,7 @@ class Conditions:
             raise TradeError("product.already_dispensed", detail, "persistentDisposition")
 
 
-# --- Partners' acts ---------------------------------------------------------------------------------------------------
+# --- Comparing: partners' acts ----------------------------------------------------------------------------------------
 
 
 class PartnersActs:

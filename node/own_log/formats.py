@@ -1,4 +1,8 @@
-"""Reads the access logs that a hospital's systems export: FHIR AuditEvents, ATNA audit messages, and tables."""
+"""Reads the files that a hospital's systems export for its own log.
+
+Accesses come as FHIR AuditEvents, ATNA audit messages, or tables. The privacy officer's lists of staff, patients and
+encounters come as tables too.
+"""
 
 import codecs
 import csv
@@ -32,8 +36,6 @@ from node.own_log.intake import (
 )
 from node.own_log.lines import PROGRAM
 from node.own_log.officer_rules import Employee, Encounter, ListedPatient, split_name
-
-# --- JOIN formats -----------------------------------------------------------------------------------------------------
 
 # --- Recognising the format -------------------------------------------------------------------------------------------
 
@@ -754,8 +756,9 @@ def _act_of_word(stated: str) -> str:
     return ACTS.get(stated.upper()) or (acts[0] if len(acts) == 1 else "other")
 
 
-# --- JOIN officer_tables ----------------------------------------------------------------------------------------------
-# Reads a hospital's tables of staff, patients and encounters. It knows the usual English and German column names.
+# --- The officer's tables of staff, patients and encounters -----------------------------------------------------------
+# Their columns may have the usual English or German names.
+
 
 _NUMBER = "mrn,patient mrn,pat mrn id,medical record number,patient number,patient no,patient id,pat id,pid,patient"
 _NUMBER += ",patientennummer,patienten nr,patienten id,pat nr"

@@ -1,6 +1,8 @@
-"""Seals a hospital's own log on the ledger each hour, and proves its lines against these seals.
+"""Seals a hospital's own log on the ledger each hour, and shows patients their lines with proofs against these seals.
 
-``OwnLog`` is the whole log: it extends ``OfficerStore``, which extends ``LineStore``. It blocks on the disk.
+``OwnLog`` is the whole log: it adds seals and proofs to the ``OfficerStore`` of ``store``, and blocks on the disk.
+``Sealer`` puts the seals on the ledger, ``Inspection`` checks all lines against them, and ``PatientLogs`` gets a
+patient's lines and proofs from any member.
 """
 
 import logging
@@ -64,8 +66,6 @@ from storage.schema.declaring import DECLARED
 from storage.schema.own_log import LogSealed, SealLog, seal_id
 from storage.schema.receipt import StateEntry, StateProof
 from storage.schema.signatures import SignatureError, verify_signature
-
-# --- JOIN seals -------------------------------------------------------------------------------------------------------
 
 log = logging.getLogger("caretrace.own_log")
 
@@ -654,11 +654,10 @@ class Sealer:
         return None
 
 
-# --- JOIN patient_logs ------------------------------------------------------------------------------------------------
-# Shows a patient's part of this member's log, and fetches their part of the logs of other members.
-#
-# Another member answers only if the patient or a delegate has signed a pass for the asking member. So no hospital learns
-# by itself who has looked at a patient in another one.
+# --- A patient's lines and proofs, from this member and from others ---------------------------------------------------
+# Another member answers only if the patient or a delegate has signed a pass for the asking member. So no hospital
+# learns by itself who has looked at a patient in another one.
+
 
 LOG_SERVICE = "custody.log"
 LINES_TIMEOUT_S, PROOFS_TIMEOUT_S = 3.0, 20.0

@@ -1,11 +1,14 @@
 """Trade: what a member knows about products, its goods and its partners beyond the ledger.
 
-| files | job |
+| file | job |
 |---|---|
 | ``house`` | creates and connects all parts; start here |
-| ``acts``, ``counter`` | act on goods: in the supply chain, and on single packs |
-| ``verification``, ``verdict``, ``inventory`` | answer: is a pack genuine, may it be given out, what is here |
-| ``sending``, ``deliveries`` | send calls to the ledger, and messages to other members, also reports about recalls |
-| ``stock`` | finds the goods that this member holds |
-| ``book``, ``serials``, ``files`` | store keys and terms, and the lists of serial numbers |
+| ``acts`` | makes, packs, ships and receives goods, and corrects mistakes |
+| ``counter`` | acts on single packs: dispenses or implants them, takes them back, quarantines and recalls them |
+| ``verification`` | tells whether a pack is genuine and may be given out, and where it came from |
+| ``inventory`` | lists stock, shipments, recalls and quarantines |
+| ``sending`` | submits calls to the ledger through another member, so that they do not reveal the holder |
+| ``deliveries`` | sends messages to other members: about shipments, and reports about recalls |
+| ``book`` | stores keys, labels and terms, and finds the goods that this member holds |
+| ``serials`` | stores and fetches the lists of serial numbers |
 """

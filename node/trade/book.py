@@ -1,4 +1,8 @@
-"""A member's own book: the keys that hold its goods, the labels of its containers, and the terms of its shipments."""
+"""A member's own book of its goods, and what the member holds now according to book and ledger.
+
+``Book`` stores what the ledger must not know: the keys that hold the goods, the labels of containers, and the terms of
+shipments. ``Stock`` uses these keys to find packs and containers on the ledger.
+"""
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -33,8 +37,6 @@ from storage.schema.product_state import (
     without,
 )
 from storage.schema.signatures import public_key_of
-
-# --- JOIN book --------------------------------------------------------------------------------------------------------
 
 # --- The terms of a shipment ------------------------------------------------------------------------------------------
 # The ledger has a commitment to the terms, and only the sender and the receiver can open it. The commitment covers the
@@ -461,8 +463,8 @@ def _handover(row: tuple[Any, ...]) -> Handover:
     return Handover(**dict(zip(Handover.__struct_fields__, row, strict=True)))
 
 
-# --- JOIN stock -------------------------------------------------------------------------------------------------------
-# Finds which packs and containers a member holds now. The book says where to look, and the ledger what is true.
+# --- The stock: packs and containers that this member holds -----------------------------------------------------------
+# The book says where to look, and the ledger says what is true.
 
 
 class TradeError(Exception):
@@ -747,6 +749,9 @@ class Stock:
             if entry is not None:
                 yield holding, entry
                 waiting += entry.holdings
+
+
+# --- Goods in the form that calls need --------------------------------------------------------------------------------
 
 
 def check_keys(keys: Sequence[bytes]) -> None:
