@@ -8,4 +8,5 @@ Where to find what:
 * ``snapshot``, ``history``: send and receive the state in parts, and then the older blocks.
 * ``integrity``: verifies all of a ledger.
 * ``vote_log``, ``accepted_log``: the votes and the calls that a node must not forget. ``files``: where all files are.
+* ``sqlite``: opens the files in which a node keeps data that is not on the ledger.
 """

@@ -32,7 +32,7 @@ from node.epcis.model import (
     plain_id,
     things_of,
 )
-from node.trade.files import DAMAGED, FileDamagedError, attached, open_file
+from storage.sqlite import DAMAGED, FileDamagedError, attached, open_file
 
 # --- The store --------------------------------------------------------------------------------------------------------
 

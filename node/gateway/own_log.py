@@ -22,7 +22,7 @@ from node.fhir.file_formats import as_utf8
 from node.gateway.requests import Asked, Json, information, reply
 from node.gateway.token_socket import TokenSocket, decoded, refusal
 from node.own_log.intake import EVENTS, MESSAGES, Messages, Receipt, Refusal, Report, Result
-from node.trade.files import open_file
+from storage.sqlite import open_file
 
 log = logging.getLogger("caretrace.gateway")
 

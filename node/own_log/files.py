@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
-from node.trade.files import open_file
 from storage.files import make_folder
+from storage.sqlite import open_file
 
 FILE_NAME = re.compile(r"\A(people|[0-9]{4}-[0-9]{2})\.db\Z")
 BACKUP_PREFIX = "own_log."

@@ -24,7 +24,7 @@ from node.custody.threads import in_thread
 from node.custody.vault import VaultError
 from node.own_log.files import LogFiles, month_of
 from node.own_log.lines import AHEAD_MAX_MS, OWN_SOURCE, Access, Line, SourceState
-from node.trade.files import FileDamagedError
+from storage.sqlite import FileDamagedError
 
 log = logging.getLogger("caretrace.own_log")
 

@@ -36,9 +36,9 @@ from node.mail.mailer import MailStore
 from node.own_log.files import move_restored
 from node.own_log.lines import Seal, verify_seal
 from node.own_log.seals import OwnLog
-from node.trade.files import FileDamagedError
 from storage.schema.codec import DecodeError
 from storage.schema.receipt import verify_receipt
+from storage.sqlite import FileDamagedError
 
 if TYPE_CHECKING:
     from node.runtime.parts import Parts

@@ -14,13 +14,13 @@ from node.api.server import ListenError as HttpListenError
 from node.config import ConfigError, Home
 from node.network.transport import ListenError as NetworkListenError
 from node.replication.chain import DivergedError, ProgramTooOldError
-from node.trade.files import DAMAGED, FileDamagedError
 from storage.database import DatabaseError
 from storage.files import QuarantineFullError
 from storage.ledger import LedgerError
 from storage.schema import codec, signatures
 from storage.schema.epochs import EpochError
 from storage.schema.invite import InviteError
+from storage.sqlite import DAMAGED, FileDamagedError
 from storage.vote_log import VoteLogError
 
 # --- JOIN home_lock ---------------------------------------------------------------------------------------------------

@@ -16,7 +16,6 @@ from nacl.utils import random
 from node.contracts.product import lot_of
 from node.custody.custodian import Custodian
 from node.custody.encryption import open_at_rest, seal_at_rest
-from node.trade.files import attached, open_file
 from node.trade.serials import Serials, Unit
 from node.views.rendering import show_time_ms, show_time_s
 from storage.ledger import Ledger
@@ -37,6 +36,7 @@ from storage.schema.product_state import (
     without,
 )
 from storage.schema.signatures import public_key_of
+from storage.sqlite import attached, open_file
 
 # --- The terms of a shipment ------------------------------------------------------------------------------------------
 # The ledger has a commitment to the terms, and only the sender and the receiver can open it. The commitment covers the

@@ -17,7 +17,6 @@ from msgspec import json
 from node.contracts.entries import MEMBER_NAMES, present_name
 from node.custody.custodian import Custodian, Peers, PeerUnreachableError
 from node.execution.includable import Submit
-from node.trade.files import open_file
 from storage.database import HistoryError
 from storage.ledger import Ledger
 from storage.merkle import list_tree
@@ -31,6 +30,7 @@ from storage.schema.product import (
     product_id,
 )
 from storage.schema.product_state import SERIES, SeriesEntry, holds
+from storage.sqlite import open_file
 
 log = logging.getLogger("caretrace.trade")
 

@@ -12,9 +12,9 @@ import pytest
 from node.epcis.document import EpcisError, read_document, read_event
 from node.epcis.model import event_id, plain_id
 from node.epcis.store import EventStore, NewEvent
-from node.trade.files import FileDamagedError
 from storage.schema.product import lot_id
 from storage.schema.product_state import LOTS
+from storage.sqlite import FileDamagedError
 from tests.support.captures import CASE, ITEM, Partners, made, packed, units
 from tests.support.partners import CONTEXT, document, object_event, xml_document
 from tests.support.supply import GTIN
