@@ -24,6 +24,8 @@ CONFIG_BYTES_MAX = 64 * 1024
 REACH_MAX = 256
 # The address of a Unix socket has 108 bytes on Linux, including its final zero byte.
 SOCKET_PATH_BYTES_MAX = 107
+OWN_LOG_FILE = re.compile(r"\A(people|[0-9]{4}-[0-9]{2})\.db\Z")
+"""Matches the files in ``Home.own_log_folder``: that of the patients, and one for each month."""
 _MIB = 1 << 20
 _BUCKET = r"\As3://[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?\Z"
 _HOST_NAME = re.compile(r"\A[A-Za-z0-9](?:[A-Za-z0-9.-]{0,251}[A-Za-z0-9])?\Z")

@@ -21,13 +21,11 @@ import pyrage
 from pyrage import passphrase as by_passphrase
 from pyrage import x25519
 
-from node.backup.sets import DATA_KEYS, OWN_LOG, TRADE, BackupError, Backups, digest_of
-from node.config import CONFIG_BYTES_MAX, Config, Home, parse_config
+from node.backup.sets import DATA_KEYS, LOG_PREFIX, OWN_LOG, TRADE, BackupError, Backups, digest_of
+from node.config import CONFIG_BYTES_MAX, OWN_LOG_FILE, Config, Home, parse_config
 from node.custody.vault import Folder, write_error
 from node.keys.keyfile import KeyFile
 from node.keys.private_file import PrivateFileError, private_writer, read_private, write_private
-from node.own_log.files import BACKUP_PREFIX
-from node.own_log.files import FILE_NAME as LOG_FILE
 
 Progress = Callable[[int, int], None]
 """Gets how many things are done, and how many there are."""
@@ -39,7 +37,7 @@ OpenKeys = Callable[[Sequence[KeyFile]], Sequence[bytes]]
 # Each unchanged month is kept once, however many backups need it.
 
 
-MONTH_NAME = re.compile(rf"\A({re.escape(BACKUP_PREFIX)}[0-9]{{4}}-[0-9]{{2}})\.[0-9a-f]{{32}}\.age\Z")
+MONTH_NAME = re.compile(rf"\A({re.escape(LOG_PREFIX)}[0-9]{{4}}-[0-9]{{2}})\.[0-9a-f]{{32}}\.age\Z")
 """Matches the name of a sealed month. The digits stand for the state of the month's file, and for the recipients."""
 AT_REST_S = 600
 """How long a file must be unchanged. The time of a newer change does not prove that the change is complete."""
@@ -69,7 +67,7 @@ class SharedMonths:
         if not state or max(changed_ns for _, changed_ns in state) > (self._now_s - AT_REST_S) * 1e9:
             return None
         mark = sha256(msgspec.json.encode([state, sorted(map(str, self._recipients))])).hexdigest()[:32]
-        name = f"{BACKUP_PREFIX}{source.stem}.{mark}.age"
+        name = f"{LOG_PREFIX}{source.stem}.{mark}.age"
         if not MONTH_NAME.match(name):
             return None
         path = self._backups.months_folder / name
@@ -122,7 +120,7 @@ def damaged_months(backups: Backups) -> dict[str, str]:
 def remove_unneeded_months(backups: Backups) -> None:
     """Remove the months that no set needs, and the remains of interrupted copies."""
     needed = {Path(name).stem for name in _months_of(backups, backups.names())}
-    for path in backups.months_folder.glob(f"*{BACKUP_PREFIX}*"):
+    for path in backups.months_folder.glob(f"*{LOG_PREFIX}*"):
         if path.stem not in needed:
             path.unlink()
 
@@ -197,13 +195,13 @@ def write_archive(file: IO[bytes], home: Home, config: Config, months: SharedMon
         for path in sorted(home.own_log_folder.glob("*.db"), reverse=True):
             if shared := months.keep(path, partial(_write_month, path)):
                 archive.addfile(_entry(f"keys/{shared}", 0))
-            elif LOG_FILE.match(path.name):
-                _add_database(archive, path.parent, path.name, f"keys/{BACKUP_PREFIX}")
+            elif OWN_LOG_FILE.match(path.name):
+                _add_database(archive, path.parent, path.name, f"keys/{LOG_PREFIX}")
 
 
 def _write_month(path: Path, file: IO[bytes]) -> None:
     with tarfile.open(fileobj=file, mode="w|") as archive:
-        _add_database(archive, path.parent, path.name, f"keys/{BACKUP_PREFIX}")
+        _add_database(archive, path.parent, path.name, f"keys/{LOG_PREFIX}")
 
 
 def unpack(
@@ -301,7 +299,7 @@ def _is_known(name: str) -> bool:
         return False
     folder, rest = match.groups()
     if folder == OWN_LOG:  # Only the first builds with a log wrote this folder.
-        return LOG_FILE.match(rest) is not None
+        return OWN_LOG_FILE.match(rest) is not None
     return rest in _DATABASES if folder == TRADE else folder is not None or name in _FILES
 
 

@@ -28,7 +28,16 @@ from node.backup.archive import (
     unpack,
     write_archive,
 )
-from node.backup.sets import BLOB_NAME, DATA_KEYS, OLD_KEY_FILE, BackupError, Backups, BackupSet, digest_of
+from node.backup.sets import (
+    BLOB_NAME,
+    DATA_KEYS,
+    OLD_KEY_FILE,
+    BackupError,
+    Backups,
+    BackupSet,
+    digest_of,
+    move_restored_log,
+)
 from node.config import BucketSettings, Config, Home, parse_config
 from node.custody.encryption import BlobError, CommitmentMismatchError, decrypt_stream
 from node.custody.vault import (
@@ -46,7 +55,6 @@ from node.custody.vault import (
 )
 from node.keys.keyfile import create_key_file, load_key_file, public_key
 from node.keys.private_file import private_writer, write_private
-from node.own_log.files import move_restored
 from storage.files import note_lost_votes
 from storage.schema.things import Thing
 
@@ -370,7 +378,7 @@ def restore(
 
     months: dict[str, str] = {}
     settings = unpack(backups, name, identities, place_of, missing=months)
-    move_restored(home.key_file.parent, home.own_log_folder)
+    move_restored_log(home.key_file.parent, home.own_log_folder)
     move_restored_files(home.key_file.parent, *home.databases)
     config = parse_config(settings, {})
     missing = {}

@@ -12,6 +12,7 @@
 import fcntl
 import os
 import re
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from hashlib import file_digest
@@ -20,13 +21,16 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from node.config import Home
+from node.config import OWN_LOG_FILE, Home
 from node.custody.vault import Folder, Vault
 from node.keys.private_file import write_private
+from storage.files import make_folder
 from storage.schema.codec import MemberName
 
 DATA_KEYS, TRADE, OWN_LOG = "datakeys", "trade", "own_log"
 """Folders in the sealed part of a set."""
+LOG_PREFIX = "own_log."
+"""A set has the access log's files in ``keys/``, with this prefix. Releases up to 0.4.0 refuse another folder."""
 OLD_KEY_FILE = "encryption.pub"
 """In an adopted set: the old member's public encryption key, by which the node checks whose set it is."""
 SET_NAME = re.compile(r"\A[0-9]{8}T[0-9]{6}Z\Z")
@@ -168,6 +172,15 @@ def digest_of(path: Path) -> str:
             return file_digest(file, "sha256").hexdigest()
     except FileNotFoundError:
         return ""
+
+
+def move_restored_log(keys: Path, folder: Path) -> None:
+    """Move the access log's files from ``keys``, where a set has them, to their folder. No file is replaced."""
+    for path in sorted(keys.glob(f"{LOG_PREFIX}*.db")):
+        name = path.name.removeprefix(LOG_PREFIX)
+        if OWN_LOG_FILE.match(name) and not (folder / name).exists():
+            make_folder(folder)
+            shutil.move(path, folder / name)
 
 
 # --- Notes in the home ------------------------------------------------------------------------------------------------

@@ -3,20 +3,15 @@
 A line is stored in the month in which it arrives, and a seal in the month in which it is made.
 """
 
-import re
-import shutil
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
 
-from storage.files import make_folder
+from node.config import OWN_LOG_FILE
 from storage.sqlite import open_file
 
-FILE_NAME = re.compile(r"\A(people|[0-9]{4}-[0-9]{2})\.db\Z")
-BACKUP_PREFIX = "own_log."
-"""Backups have the files in ``keys/``, with this prefix. Releases up to 0.4.0 refuse a backup with another folder."""
 _PEOPLE = "people.db"
 _OPEN_MONTHS_MAX = 4
 # The hashed entries of a seal's tree. With them, a proof needs neither the lines nor the secrets of other patients.
@@ -89,15 +84,6 @@ def month_of(time_ms: int) -> str:
     return f"{datetime.fromtimestamp(max(time_ms, 0) // 1000, UTC):%Y-%m}.db"
 
 
-def move_restored(keys: Path, folder: Path) -> None:
-    """Move the files that a backup has put into ``keys`` to the log's folder. Existing files are not replaced."""
-    for path in sorted(keys.glob(f"{BACKUP_PREFIX}*.db")):
-        name = path.name.removeprefix(BACKUP_PREFIX)
-        if FILE_NAME.match(name) and not (folder / name).exists():
-            make_folder(folder)
-            shutil.move(path, folder / name)
-
-
 class LogFiles:
     """Opens the files when they are needed. Callers with several threads need a lock of their own."""
 
@@ -127,7 +113,7 @@ class LogFiles:
     def months(self) -> list[str]:
         """Return the names of the months' files, oldest first."""
         names = (path.name for path in self.folder.glob("*.db"))
-        return sorted(name for name in names if FILE_NAME.match(name) and name != _PEOPLE)
+        return sorted(name for name in names if OWN_LOG_FILE.match(name) and name != _PEOPLE)
 
     @contextmanager
     def month(self, name: str) -> Iterator[sqlite3.Connection]:

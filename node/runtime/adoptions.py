@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from node.backup.sets import DATA_KEYS, OLD_KEY_FILE, TRADE
+from node.backup.sets import DATA_KEYS, OLD_KEY_FILE, TRADE, move_restored_log
 from node.config import Home
 from node.contracts.entries import MEMBER_KEYS, PEOPLE, PREDECESSORS, RECORDS, Patient
 from node.contracts.own_log import SEALS
@@ -33,7 +33,6 @@ from node.custody.vault import BlobNotFoundError, DataKeyDamagedError, DataKeys,
 from node.keys.did import is_did
 from node.keys.keyfile import public_key
 from node.mail.mailer import MailStore
-from node.own_log.files import move_restored
 from node.own_log.lines import Seal, verify_seal
 from node.own_log.seals import OwnLog
 from storage.schema.codec import DecodeError
@@ -220,7 +219,7 @@ class _Adoption:
     def _take_log(self) -> None:
         """Check the old log against its seals, and add its lines to this member's log, which seals them again."""
         parts, member = self._parts, self._member
-        move_restored(self._old.key_file.parent, self._old.own_log_folder)
+        move_restored_log(self._old.key_file.parent, self._old.own_log_folder)
         if not self._old.own_log_folder.exists():
             return
 

@@ -13,7 +13,7 @@ from pyrage import x25519
 
 from node.backup.archive import seal, unpack
 from node.backup.backups import restore
-from node.backup.sets import BackupError
+from node.backup.sets import BackupError, move_restored_log
 from node.config import Home
 from node.custody.custodian import Custodian
 from node.custody.key_boxes import KeyBoxStore
@@ -21,7 +21,6 @@ from node.custody.patient_names import PatientNames, PatientNumbers, SearchNote,
 from node.custody.vault import STORED_PIECE_BYTES, Folder, Vault, transaction
 from node.fhir.people import Demographics
 from node.keys.keyfile import KeyFileError, load_key_file
-from node.own_log.files import move_restored
 from node.own_log.lines import Line
 from node.own_log.seals import OwnLog
 from storage.files import are_votes_lost
@@ -359,7 +358,7 @@ def test_the_access_log_comes_back_from_a_backup_that_was_made_while_it_was_open
         unpack(north.backups, name, [north.identity], lambda _: other.path.joinpath)
         # The first release refuses a backup with any other folder.
         assert {path.name for path in other.path.iterdir() if path.is_dir()} == {"keys", "datakeys", "trade"}
-        move_restored(other.key_file.parent, other.own_log_folder)
+        move_restored_log(other.key_file.parent, other.own_log_folder)
     else:
         north.restore(name, other)
 
