@@ -29,9 +29,9 @@ from node.contracts.protocol import version_at
 from node.custody.held_records import Findings
 from node.custody.vault import VaultFullError, VaultUnreachableError
 from node.execution.includable import Rejection
-from node.own_log.line_store import LogError
 from node.own_log.lines import Seal, verify_seal
 from node.own_log.seals import LogReport
+from node.own_log.store import LogError
 from node.views.rendering import show_events, show_id, show_time_ms
 from node.views.trail import Viewer, show_transaction
 from storage.database import DatabaseCorruptError

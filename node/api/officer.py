@@ -26,7 +26,6 @@ from node.custody.threads import in_thread
 from node.fhir.people import birth_dates, traits_of
 from node.keys.did import is_did
 from node.own_log.intake import clean
-from node.own_log.line_store import END_MS
 from node.own_log.officer import (
     FOUND_MAX,
     Finding,
@@ -58,8 +57,8 @@ from node.own_log.officer_rules import (
     Text,
     plain_id,
 )
-from node.own_log.officer_store import Complaint, Visit
 from node.own_log.seals import NamePolicy
+from node.own_log.store import END_MS, Complaint, Visit
 from node.views.rendering import show_time_ms
 from storage.schema.receipt import verify_receipt
 

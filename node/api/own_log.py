@@ -41,7 +41,6 @@ from node.own_log.intake import (
     clean,
     number_of,
 )
-from node.own_log.line_store import END_MS, LogError
 from node.own_log.lines import ACTIONS_SEEN, AHEAD_MAX_MS, LEDGER, OWN_SOURCE, REPEAT, Access, Entry, LogPage, entry_of
 from node.own_log.seals import (
     PAGE_LINES_MAX,
@@ -52,6 +51,7 @@ from node.own_log.seals import (
     SealsQuery,
     ShownLine,
 )
+from node.own_log.store import END_MS, LogError
 from node.views.access import Accesses
 from node.views.rendering import show_time_ms
 from node.views.trail import Viewer, outcomes_of, seen_parts, show_outcome

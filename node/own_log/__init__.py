@@ -1,6 +1,12 @@
 """A hospital's own access log: lines that stay at the hospital, and their hourly seals (docs/spec/access-log.md).
 
-``formats`` reads a system's events, ``intake`` turns them into ``lines``, and ``line_store`` keeps these in ``files``.
-``seals`` puts their roots on the ledger, and ``patient_logs`` shows patients their part. The privacy officer's work is
-in ``officer``, which uses ``officer_rules``, ``officer_store``, and the tables that ``officer_tables`` reads.
+| file | job |
+|---|---|
+| ``lines`` | defines a line, and how lines are hashed, proved and listed |
+| ``formats`` | reads the files that a hospital's systems export: events, and the officer's tables |
+| ``intake`` | turns events into lines |
+| ``store`` | keeps the lines and the officer's tables in SQLite |
+| ``seals`` | puts the roots of the lines on the ledger, and shows patients their lines with proofs |
+| ``officer`` | answers the privacy officer's questions, and signs their reviews |
+| ``officer_rules`` | decides which accesses are unusual, and has the messages that the officer's commands send |
 """

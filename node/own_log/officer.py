@@ -20,7 +20,6 @@ from node.custody.patient_names import PatientNames
 from node.custody.staff import Staff
 from node.fhir.people import Demographics, distance, plain_words
 from node.keys.did import encode_did, is_did, parse_did
-from node.own_log.line_store import StoredLine
 from node.own_log.lines import LIST, OWN_SOURCE, PROGRAM, Line, LogMismatchError, check_log, line_id
 from node.own_log.officer_rules import (
     DAY_MS,
@@ -37,8 +36,8 @@ from node.own_log.officer_rules import (
     split_name,
     traits_in,
 )
-from node.own_log.officer_store import NOTES, REVIEWS, AccessRow, LogReader, Visit, fold_visits
 from node.own_log.seals import OwnLog
+from node.own_log.store import NOTES, REVIEWS, AccessRow, LogReader, StoredLine, Visit, fold_visits
 from node.views.trail import Viewer, audit_for, seen_parts, show_outcome
 from storage.ledger import Ledger
 from storage.schema.receipt import Proven

@@ -32,7 +32,6 @@ from node.custody.threads import in_thread
 from node.custody.vault import VaultError
 from node.execution.includable import Submit
 from node.keys.did import DidError, encode_did, is_did, parse_did
-from node.own_log.line_store import END_MS, LogError, StoredLine
 from node.own_log.lines import (
     HOUR_DEPTH,
     NEWEST_DEPTH,
@@ -57,7 +56,7 @@ from node.own_log.lines import (
     prove_line,
     repeated_read,
 )
-from node.own_log.officer_store import OfficerStore
+from node.own_log.store import END_MS, LogError, OfficerStore, StoredLine
 from storage.database import HistoryError
 from storage.ledger import Ledger
 from storage.merkle.state_tree import StateTree, bucket_index

@@ -27,7 +27,7 @@ from node.keys.did import encode_did
 from node.keys.keyfile import create_key_file, load_key_file
 from node.mail.mailer import Mailbox, MailStore, Progress, Subscriber
 from node.own_log.lines import Access, Line
-from node.own_log.officer_store import Complaint
+from node.own_log.store import Complaint
 from node.runtime.adoptions import Adoptions
 from storage.schema.codec import encode
 from storage.schema.record import RequestErasure

@@ -11,10 +11,10 @@ import trio
 from nacl.public import PrivateKey
 from trio.testing import MockClock
 
-from node.own_log import line_store
-from node.own_log.line_store import LogError, Staff
+from node.own_log import store
 from node.own_log.lines import Access, Line
 from node.own_log.seals import OwnLog
+from node.own_log.store import LogError, Staff
 
 NOW, DAY = 1_797_754_500_000, 86_400_000
 
@@ -105,9 +105,9 @@ async def test_old_months_are_deleted_each_hour_also_after_a_failure(
         return work(*arguments)
 
     monkeypatch.setattr(log, "expire", failing_once)
-    monkeypatch.setattr(line_store, "in_thread", at_once)  # The test's clock would jump while a thread works.
-    with trio.move_on_after(2.5 * line_store.EXPIRE_EVERY_S):
-        await line_store.expire_hourly(log, 3, lambda: NOW + 4 * 365 * DAY)
+    monkeypatch.setattr(store, "in_thread", at_once)  # The test's clock would jump while a thread works.
+    with trio.move_on_after(2.5 * store.EXPIRE_EVERY_S):
+        await store.expire_hourly(log, 3, lambda: NOW + 4 * 365 * DAY)
 
     assert (len(tried), log.lines_of(["mrn|1"]).lines) == (2, [])
 
