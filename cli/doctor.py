@@ -241,7 +241,7 @@ def _gateway(home: Home, config: Config) -> Iterator[Finding]:
     """Check whether people can log in, and programs can authenticate."""
     settings, page = config.gateway, "see docs/operating/logins.md"
     # Imported late, by name: only this check needs the library that reads tokens.
-    logins = import_module("node.runtime.gateway")
+    logins = import_module("node.runtime.logins")
     try:
         home.gateway_socket(config)
         logins.check_programs(home, settings)

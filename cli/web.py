@@ -22,7 +22,7 @@ from cli.client import VIEWER_HEADER, Connection, Json
 from cli.command import Answer, CliError, Verb, show, usage_error
 from cli.options import FOLDER, reading
 from cli.session import Session
-from node.config import parse_host_port
+from node.config import ConfigError, parse_host_port
 from storage.schema.protocol import PROTOCOL_HEADER
 
 # --- caretrace gateway ------------------------------------------------------------------------------------------------
@@ -81,12 +81,12 @@ def gateway(
     if secret_file and not (secret and secret.isprintable()):
         raise usage_error(f"{secret_file} does not contain a secret", "write the secret as one line of UTF-8")
     # Imported late, by name: it loads the HTTP server, which no other command needs.
-    process, endings = import_module("node.runtime.gateway"), import_module("node.runtime.endings")
+    process = import_module("node.runtime.gateway")
     try:
         process.run(socket, *place, data, log_level, log_format, client_secret=secret, atna=_atna_settings(**atna))
-    except endings.StartError as error:
+    except (ConfigError, process.ListenError) as error:
         # The gateway has options instead of config.toml.
-        hint = "check the options: caretrace gateway --help" if error.code == "config.invalid" else error.hint
+        hint = "check the options: caretrace gateway --help" if error.code == "config.invalid" else None
         raise CliError(error.code, str(error), hint=hint) from None
     return Answer({"socket": str(socket), "data": str(data)})
 

@@ -10,23 +10,26 @@ from fastapi import APIRouter, Header, Query, Request
 from starlette.responses import Response
 
 from node.api.ledger import Transactions, all_refused, show_refusal
-from node.api.problems import RETRY_AFTER_S, ProblemError, hint_of, not_found, words_of
 from node.api.replies import (
     MSGPACK,
     OCTETS,
+    RETRY_AFTER_S,
     AccessId,
     CutShortError,
+    ProblemError,
     QueryDid,
     StreamedResponse,
     Write,
     body_of,
-    made_by,
+    hint_of,
+    not_found,
     person,
     reply,
     typed,
+    words_of,
 )
 from node.api.rights import asker, not_yours, viewer_of
-from node.api.services import Services
+from node.api.services import Services, made_by
 from node.api.trail import After, AskedPeriod, named, take_turns
 from node.contracts.entries import CUSTODIANS, RECORDS, present_name
 from node.custody.access import CustodianUnreachableError, OpenedRead, ReleasedKeys

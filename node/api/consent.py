@@ -8,7 +8,6 @@ import msgspec
 from fastapi import APIRouter, Path, Query, Request
 from starlette.responses import Response
 
-from node.api.problems import ProblemError, hint_of, not_found, words_of
 from node.api.record import custody_problems
 from node.api.replies import (
     MSGPACK,
@@ -16,20 +15,23 @@ from node.api.replies import (
     BeforeNumber,
     Limit,
     PatientDid,
+    ProblemError,
     QueryDid,
     ShortLimit,
     TypedId,
     body_of,
     decode_json,
     found,
+    hint_of,
+    not_found,
     page,
     person,
     reply,
     typed,
-    words_in,
+    words_of,
 )
 from node.api.rights import seen
-from node.api.services import Services
+from node.api.services import Services, words_in
 from node.api.study import check_with_sealed_rule
 from node.api.trail import named
 from node.contracts.entries import CONSENTS, RECORDS

@@ -7,10 +7,20 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query, Request
 from starlette.responses import Response
 
-from node.api.problems import ProblemError, hint_of, not_found
-from node.api.replies import BeforeNumber, QueryDid, ShortLimit, TypedId, person, reply, typed, words_in
+from node.api.replies import (
+    BeforeNumber,
+    ProblemError,
+    QueryDid,
+    ShortLimit,
+    TypedId,
+    hint_of,
+    not_found,
+    person,
+    reply,
+    typed,
+)
 from node.api.rights import seen
-from node.api.services import Services
+from node.api.services import Services, words_in
 from node.api.trail import named
 from node.contracts.emergency import CASE_COUNTS, CASES, CaseEntry, load_case_place, permits
 from node.contracts.entries import MEMBERS, PEOPLE

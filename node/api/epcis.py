@@ -8,8 +8,7 @@ import trio
 from fastapi import APIRouter, Request
 from starlette.responses import Response
 
-from node.api.problems import MEDIA_TYPE, words_of
-from node.api.replies import OCTETS, body_of
+from node.api.replies import MEDIA_TYPE, OCTETS, body_of, words_of
 from node.api.services import Services
 from node.epcis.acts import OWN_NAMESPACE
 from node.epcis.document import EpcisError, read_document, read_single_event

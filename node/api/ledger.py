@@ -11,16 +11,19 @@ import trio
 from fastapi import APIRouter, Path, Query, Request
 from starlette.responses import Response
 
-from node.api.problems import RETRY_AFTER_S, ProblemError, hint_of, words_of
 from node.api.replies import (
     MSGPACK,
     OCTETS,
+    RETRY_AFTER_S,
+    ProblemError,
     StreamedResponse,
     Write,
     body_of,
     hex_id,
+    hint_of,
     reply,
     while_listening,
+    words_of,
 )
 from node.api.rights import THINGS, exists, has_transaction, may_resolve, sees, viewer_of
 from node.api.services import Services

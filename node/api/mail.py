@@ -7,8 +7,8 @@ import msgspec
 from fastapi import APIRouter, Path, Request
 from starlette.responses import Response
 
-from node.api.problems import ProblemError
 from node.api.replies import (
+    ProblemError,
     person,
     read_body,
     reply,

@@ -5,8 +5,7 @@ from typing import Annotated
 from fastapi import APIRouter, Path, Query
 from starlette.responses import Response
 
-from node.api.problems import not_found
-from node.api.replies import Before, Limit, ShortLimit, TypedId, found, page, reply, typed
+from node.api.replies import Before, Limit, ShortLimit, TypedId, found, not_found, page, reply, typed
 from node.api.services import Services
 from node.contracts.entries import PROPOSALS
 from node.contracts.members import EVIDENCE

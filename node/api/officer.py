@@ -18,8 +18,7 @@ from fastapi import APIRouter, Query, Request
 from starlette.responses import Response
 
 from node.api.own_log import PAGE_LINES, Before, Limit, Looks, Member, Short, Start, Whose
-from node.api.problems import ProblemError
-from node.api.replies import body_of, read_body, reply
+from node.api.replies import ProblemError, body_of, read_body, reply
 from node.api.services import Services
 from node.api.trail import AskedPeriod
 from node.custody.threads import in_thread

@@ -13,8 +13,7 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from node.api.people import links_of
-from node.api.problems import ProblemError, not_found
-from node.api.replies import MSGPACK, PathDid, PatientDid, person, read_body, reply
+from node.api.replies import MSGPACK, PathDid, PatientDid, ProblemError, not_found, person, read_body, reply
 from node.api.rights import viewer_of
 from node.api.services import Services
 from node.api.trail import AskedPeriod, named, take_turns

@@ -12,9 +12,8 @@ from fastapi import APIRouter, Query, Request
 from msgspec.structs import replace
 from starlette.responses import Response
 
-from node.api.problems import ProblemError, hint_of
 from node.api.record import RECORDS_MAX, custody_problems
-from node.api.replies import PatientDid, ShortText, body_of, person, read_body, reply
+from node.api.replies import PatientDid, ProblemError, ShortText, body_of, hint_of, person, read_body, reply
 from node.api.rights import Asked
 from node.api.services import Services
 from node.api.trail import named

@@ -1,4 +1,9 @@
-"""The routes about people: who they are, whom they act for, their keys, and the names of staff."""
+"""The routes about patients and practitioners as people: who they are, who acts for them, and their keys.
+
+``People`` shows a person, and the patients of a practitioner or a delegate. ``Guardians`` attests a guardian.
+``WithoutKey`` and ``KeyBoxLists`` help patients to get their key back. ``StaffLists`` gives practitioners their names.
+The names and numbers of patients are in ``patient_names``.
+"""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,7 +15,6 @@ import trio
 from fastapi import APIRouter, Path, Query, Request
 from starlette.responses import Response
 
-from node.api.problems import ProblemError, hint_of, not_found
 from node.api.replies import (
     MSGPACK,
     OCTETS,
@@ -18,8 +22,11 @@ from node.api.replies import (
     Limit,
     PathDid,
     PatientDid,
+    ProblemError,
     body_of,
     decode_json,
+    hint_of,
+    not_found,
     page,
     person,
     reply,
@@ -34,8 +41,16 @@ from node.custody.patient_names import OpenedLink
 from node.custody.staff import StaffError, StaffList, Text
 from node.custody.threads import in_thread
 from node.execution.includable import window_refusal
-from node.views.patients import list_recent, page_of_patients, show_named, show_represented
-from node.views.people import list_practitioners, show_moved, show_new_key, show_person
+from node.views.people import (
+    list_practitioners,
+    list_recent,
+    page_of_patients,
+    show_moved,
+    show_named,
+    show_new_key,
+    show_person,
+    show_represented,
+)
 from node.views.rendering import LIST_LENGTH_MAX, show_id, show_time_ms
 from storage.schema.codec import DecodeError
 from storage.schema.declaring import StateReader

@@ -13,8 +13,7 @@ from starlette.datastructures import QueryParams
 from starlette.responses import Response
 
 from node.api.people import links_of
-from node.api.problems import ProblemError, hint_of, not_found, words_of
-from node.api.replies import body_of, decode_json, person, reply, typed
+from node.api.replies import ProblemError, body_of, decode_json, hint_of, not_found, person, reply, typed, words_of
 from node.api.services import Services
 from node.contracts.entries import Patient
 from node.contracts.product import UNDO_DAYS

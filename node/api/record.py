@@ -1,4 +1,9 @@
-"""The routes about registered records: lists, corrections, releases, copies and erasures. ``filing`` adds records."""
+"""The routes about records.
+
+* Registered records: lists, overviews, releases, patients' requests for corrections, copies and erasures.
+* New records: ``NewRecords`` reads the request, and ``node.custody.filing`` stores them in this member's vault.
+* A hospital's review of its own records: ``Misfiled`` and ``Mixups``.
+"""
 
 import logging
 from collections import defaultdict
@@ -18,25 +23,30 @@ from starlette.requests import ClientDisconnect
 from starlette.responses import Response
 
 from node.api.people import links_of
-from node.api.problems import RETRY_AFTER_S, ProblemError, hint_of, not_found
 from node.api.replies import (
     MSGPACK,
     OCTETS,
+    RETRY_AFTER_S,
+    STATED_BYTES_MAX,
     BeforeNumber,
     Limit,
     PatientDid,
+    ProblemError,
     QueryDid,
     RecordId,
     ShortLimit,
+    StatedRecord,
+    StatedRecords,
     TypedId,
     body_of,
-    made_by,
+    hint_of,
+    not_found,
     person,
     reply,
     typed,
 )
 from node.api.rights import asker, is_patients, not_yours, seen_records
-from node.api.services import Services, mark_own
+from node.api.services import Services, made_by, mark_own
 from node.api.trail import named, take_turns
 from node.contracts.entries import MEMBERS, PEOPLE, RECORDS, Patient, present_name
 from node.contracts.people import LINKS_MAX
@@ -51,7 +61,7 @@ from node.custody.filing import Entry, Filed, Filing, Wishes, note_loosening
 from node.custody.filing_plan import Delivery, DeliveryError, FilingError, Obstacle, pair_file
 from node.custody.labels import LabelError, LabelKeyError
 from node.custody.mixups import Mixup, MixupReview
-from node.custody.record_identity import How, Pairing
+from node.custody.record_identity import How
 from node.custody.record_search import FOUND_MAX, SearchRequest
 from node.custody.threads import in_thread
 from node.custody.vault import VaultError, VaultUnreachableError
@@ -67,13 +77,12 @@ from node.views.trail import audit, show_removal
 from storage.database import HistoryError
 from storage.schema.codec import Bytes32, Bytes64
 from storage.schema.codes import CATEGORIES, RETENTION_BASES, SENSITIVITIES, category_of
-from storage.schema.record import REGISTERED_MAX, forget_preimage
+from storage.schema.record import forget_preimage
 from storage.schema.signatures import SignatureError, verify_signature
 from storage.schema.things import Thing
 from storage.schema.transaction import decode_transaction
 
-# --- JOIN record ------------------------------------------------------------------------------------------------------
-
+T = TypeVar("T")
 log = logging.getLogger("caretrace.custody")
 
 
@@ -440,57 +449,10 @@ def _show_reader(line: dict[str, Any]) -> dict[str, Any]:
     }
 
 
-# --- JOIN filing ------------------------------------------------------------------------------------------------------
-# The routes that file records in this member's vault, and that correct how they were filed.
-
-# --- JOIN stated_records ----------------------------------------------------------------------------------------------
-# The body of a request that adds several records of one patient. Clients import this file, so it has no I/O.
-
-BODY_BYTES_MAX = 16 << 20
-PAIRINGS = "/v1/record-pairings"
-PAIRINGS_BYTES_MAX = 64 << 20
-
-Labels = Annotated[tuple[str, ...], msgspec.Meta(max_length=64)]
-
-
-class StatedRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
-    """One content, and its sender's statements about it. ``POST /v1/records`` explains them.
-
-    Attributes:
-        name: the name that later contents in the list use for it. The node replaces it by the record's id, and does not
-            store it. ``source``, in contrast, may be an identifier that several records share.
-        pairing: the answer of ``POST /v1/record-pairings`` for it, if its file takes several requests.
-        links: the records of earlier requests, by the names that its references use for them.
-    """
-
-    content: bytes
-    category: Annotated[str, msgspec.Meta(max_length=256)]
-    sensitivity: Labels = ()
-    date: str = ""
-    source: Annotated[str, msgspec.Meta(max_length=4096)] = ""
-    unless_named: bool = False
-    guessed: Labels = ()
-    name: Annotated[str, msgspec.Meta(max_length=256)] = ""
-    url: Annotated[str, msgspec.Meta(max_length=4096)] = ""
-    put: Literal["", "id", "identifier"] = ""
-    target: Annotated[str, msgspec.Meta(max_length=4096)] = ""
-    record: Annotated[str, msgspec.Meta(max_length=64)] = ""
-    new: bool = False
-    if_version: Annotated[int, msgspec.Meta(ge=0)] = 0
-    pairing: Pairing | None = None
-    links: dict[str, str] = {}
-
-
-StatedRecords = Annotated[list[StatedRecord], msgspec.Meta(min_length=1, max_length=REGISTERED_MAX)]
-
-
-# --- JOIN filing ------------------------------------------------------------------------------------------------------
-
-T = TypeVar("T")
-
-
 # --- Adding records ---------------------------------------------------------------------------------------------------
 
+PAIRINGS = "/v1/record-pairings"
+PAIRINGS_BYTES_MAX = 64 << 20
 DEPOSITS_MAX = 8
 IMPORT = "import"
 """The system of everything that the operator sends, unless the request names another."""
@@ -582,7 +544,7 @@ class NewRecords:
         """
         system, wishes = _system(request, system), self._wishes(request, Wishes(go_on, dry_run, again, basis, by))
         if several:
-            stated: list[StatedRecord] = await _read_msgpack(request, StatedRecords, BODY_BYTES_MAX)
+            stated: list[StatedRecord] = await _read_msgpack(request, StatedRecords, STATED_BYTES_MAX)
             entries = [_entry(each, self._stated(patient, each), system) for each in stated]
             with custody_problems():
                 async with self._deposits:
@@ -738,7 +700,7 @@ def _read_days(text: str) -> tuple[int, int]:
     return first, last
 
 
-# --- Answers and refusals ---------------------------------------------------------------------------------------------
+# --- Answers and refusals when records are added ----------------------------------------------------------------------
 
 UNDECIDED_AGAIN_S = 30
 _DELIVERY_STATUSES = {"record.not_found": 404, "record.outdated": 412, "tx.not_committed": 504}

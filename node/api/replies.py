@@ -1,28 +1,180 @@
-"""What all routes share: reading parameters and bodies, and writing answers, whole, in pages or in pieces."""
+"""What the routes of node and gateway share: they raise errors, read parameters and bodies, and write answers.
 
+The gateway imports this file, so it must not import ``services`` or any route.
+"""
+
+import logging
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, Literal, TypeVar
 
 import msgspec
 import trio
-from fastapi import Path, Query, Request
+from fastapi import Path, Query
+from fastapi.exceptions import RequestValidationError
+from starlette.exceptions import HTTPException
+from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from node.api.problems import ProblemError, not_found
-from node.api.services import Services
-from node.custody.encryption import Words, find_words
+from node.custody.record_identity import Pairing
+from node.custody.vault import VaultError, VaultFullError, VaultUnreachableError
+from node.fhir.elements import operation_outcome
 from node.keys.did import DidError, parse_did
 from node.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
+from storage.database import DatabaseCorruptError, DatabaseError, HistoryError
 from storage.schema.codec import DecodeError
+from storage.schema.record import REGISTERED_MAX
+from storage.schema.refusals import REFUSALS
 from storage.schema.things import Thing
-from storage.schema.transaction import decode_transaction
 
 T = TypeVar("T")
+log = logging.getLogger("caretrace.http")
 
 MSGPACK = "application/msgpack"
 OCTETS = "application/octet-stream"
+MEDIA_TYPE = "application/problem+json"
+FHIR_PATH = "/fhir"
+FHIR_MEDIA_TYPE = "application/fhir+json"
+
+
+# --- Errors -----------------------------------------------------------------------------------------------------------
+# A route raises ``ProblemError``. The client gets problem details (RFC 9457) with a stable code.
+
+RETRY_AFTER_S = 1
+HISTORY_RETRY_AFTER_S = 10
+_STATUS_CODES = {
+    404: "http.no_such_path",
+    405: "http.method_not_allowed",
+    413: "http.body_too_large",
+    415: "http.media_type",
+    429: "http.busy",
+    431: "http.headers_too_many",
+}
+
+
+class ProblemError(Exception):
+    """A refused request.
+
+    ``code`` is stable, and ``detail`` gives the reason without any secret. ``field`` names the wrong argument, ``hint``
+    says what to try, and ``transaction`` (hex) is the one it is about. ``facts`` are more members for programs.
+    """
+
+    def __init__(
+        self,
+        status: int,
+        code: str,
+        detail: str,
+        *,
+        field: str = "",
+        hint: str = "",
+        transaction: str = "",
+        retry_after_s: int | None = None,
+        facts: Mapping[str, Any] | None = None,
+    ) -> None:
+        """Refuse with an HTTP status."""
+        super().__init__(detail)
+        self.status = status
+        self.code = code
+        self.detail = detail
+        self.retry_after_s = retry_after_s
+        self.facts = dict(facts or {})
+        self._extra = {"field": field, "hint": hint, "transaction": transaction}
+
+    def response(self, path: str = "") -> Response:
+        """Return the response for a path: under ``/fhir``, clients expect an OperationOutcome."""
+        headers = {} if self.retry_after_s is None else {"retry-after": str(self.retry_after_s)}
+        if f"{FHIR_PATH}/" in f"{path}/":
+            said = "; ".join(filter(None, (self.detail, self._extra["hint"])))
+            outcome = operation_outcome(self.status, self.code, words_of(self.code), said, self._extra["field"])
+            return Response(msgspec.json.encode(outcome), self.status, headers, FHIR_MEDIA_TYPE)
+        body = {
+            "type": f"urn:caretrace:problem:{self.code}",
+            "title": words_of(self.code),
+            "status": self.status,
+            "detail": self.detail,
+            "code": self.code,
+            **{name: value for name, value in self._extra.items() if value},
+            **self.facts,
+        }
+        return Response(msgspec.json.encode(body), self.status, headers, MEDIA_TYPE)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer an ASGI request with this problem."""
+        await self.response(scope["path"])(scope, receive, send)
+
+
+def words_of(code: str) -> str:
+    """Return the text for a code; the code itself if the table of refusals does not have it."""
+    refusal = REFUSALS.get(code)
+    return refusal.words if refusal else code
+
+
+def hint_of(code: str) -> str:
+    """Return the hint for a code; empty if there is none."""
+    refusal = REFUSALS.get(code)
+    return refusal.hint if refusal else ""
+
+
+def not_found(what: str, code: str) -> ProblemError:
+    """Return the refusal for a thing that this node does not know."""
+    return ProblemError(404, code, f"the ledger of this node has no {what} with this id", hint=hint_of(code))
+
+
+# --- Handlers that turn exceptions into answers -----------------------------------------------------------------------
+
+
+async def answer_problem(request: Request, problem: Exception) -> Response:
+    """Answer an error that a route raised."""
+    assert isinstance(problem, ProblemError)
+    return problem.response(request.url.path)
+
+
+async def answer_http_error(request: Request, error: Exception) -> Response:
+    """Answer routing errors: an unknown path, or a wrong method."""
+    assert isinstance(error, HTTPException)
+    code = _STATUS_CODES.get(error.status_code, "http.refused")
+    response = ProblemError(error.status_code, code, str(error.detail)).response(request.url.path)
+    response.headers.update(error.headers or {})
+    return response
+
+
+async def answer_invalid(request: Request, error: Exception) -> Response:
+    """Answer invalid arguments in the path or the query."""
+    assert isinstance(error, RequestValidationError)
+    first: dict[str, Any] = error.errors()[0]
+    field = ".".join(str(part) for part in first["loc"][1:])
+    return ProblemError(400, "request.invalid", str(first["msg"]), field=field).response(request.url.path)
+
+
+async def answer_history_missing(request: Request, error: Exception) -> Response:
+    """Answer that the data may be in blocks that are not stored here, and name the lowest stored one."""
+    assert isinstance(error, HistoryError)
+    problem = ProblemError(503, error.code, str(error), retry_after_s=HISTORY_RETRY_AFTER_S)
+    return problem.response(request.url.path)
+
+
+async def answer_disk_error(
+    request: Request, error: Exception, on_damage: Callable[[DatabaseCorruptError], None]
+) -> Response:
+    """Answer a failure or damage of stored data: with its code, and what is damaged."""
+    assert isinstance(error, DatabaseError | VaultError)
+    log.error("%s %s: %s", request.method, request.url.path, error)
+    if isinstance(error, DatabaseCorruptError):
+        on_damage(error)
+    status, hint = 500, "ask the node to verify its ledger"
+    if isinstance(error, VaultFullError):
+        status, hint = 507, "free some space on the node's disk"
+    elif isinstance(error, VaultUnreachableError):
+        status, hint = 503, "caretrace health shows when it is available again"
+    return ProblemError(status, error.code, str(error), hint=hint).response(request.url.path)
+
+
+async def answer_bug(request: Request, error: Exception) -> Response:
+    """Answer an internal error; only the log has the details."""
+    log.error("%s %s failed", request.method, request.url.path, exc_info=error)
+    problem = ProblemError(500, "node.failed", "internal error in the node; see its log")
+    return problem.response(request.url.path)
 
 
 # --- Parameters and bodies --------------------------------------------------------------------------------------------
@@ -84,6 +236,44 @@ def body_of(media_type: str) -> dict[str, Any]:
     """Return the OpenAPI description of a body that is read as bytes."""
     content = {media_type: {"schema": {"type": "string", "format": "binary"}}}
     return {"requestBody": {"required": True, "content": content}}
+
+
+# --- The body that the gateway writes and the node reads --------------------------------------------------------------
+
+STATED_BYTES_MAX = 16 << 20
+
+_Labels = Annotated[tuple[str, ...], msgspec.Meta(max_length=64)]
+
+
+class StatedRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
+    """One content, and its sender's statements about it. ``POST /v1/records`` explains them.
+
+    Attributes:
+        name: the name that later contents in the list use for it. The node replaces it by the record's id, and does not
+            store it. ``source``, in contrast, may be an identifier that several records share.
+        pairing: the answer of ``POST /v1/record-pairings`` for it, if its file takes several requests.
+        links: the records of earlier requests, by the names that its references use for them.
+    """
+
+    content: bytes
+    category: Annotated[str, msgspec.Meta(max_length=256)]
+    sensitivity: _Labels = ()
+    date: str = ""
+    source: Annotated[str, msgspec.Meta(max_length=4096)] = ""
+    unless_named: bool = False
+    guessed: _Labels = ()
+    name: Annotated[str, msgspec.Meta(max_length=256)] = ""
+    url: Annotated[str, msgspec.Meta(max_length=4096)] = ""
+    put: Literal["", "id", "identifier"] = ""
+    target: Annotated[str, msgspec.Meta(max_length=4096)] = ""
+    record: Annotated[str, msgspec.Meta(max_length=64)] = ""
+    new: bool = False
+    if_version: Annotated[int, msgspec.Meta(ge=0)] = 0
+    pairing: Pairing | None = None
+    links: dict[str, str] = {}
+
+
+StatedRecords = Annotated[list[StatedRecord], msgspec.Meta(min_length=1, max_length=REGISTERED_MAX)]
 
 
 # --- Answers ----------------------------------------------------------------------------------------------------------
@@ -177,34 +367,3 @@ async def _cancel_when_gone(receive: Receive, scope: trio.CancelScope) -> None:
     while (await receive())["type"] != "http.disconnect":
         pass
     scope.cancel()
-
-
-# --- What only the blocks have ----------------------------------------------------------------------------------------
-
-
-async def made_by(services: Services, thing: bytes, height: int) -> str | None:
-    """Return the transaction that created something at a height, or None if no connected member has its block."""
-    ledger = services.ledger
-    if height < ledger.history_from:
-        tx_id = await services.past.creator(thing, height)
-    else:
-        tx_id = ledger.outcome(*next(ledger.trail(thing, from_height=height, limit=1))).id
-    return None if tx_id is None else tx_id.hex()
-
-
-def words_in(
-    services: Services, transaction: bytes, height: int, *, patient: bytes, practitioner: bytes
-) -> dict[str, int | str | None]:
-    """Return for how many members the words of a transaction were sealed, and the words if this node's is one of them.
-
-    The words say why a practitioner opens an emergency, or asks for a consent. Both fields are None if the block was
-    pruned: the ledger's state does not contain them.
-    """
-    ledger, custodian = services.ledger, services.custodian
-    if height < ledger.history_from:
-        return {"words_sealed": None, "words": None}
-    place = ledger.locate(transaction)
-    assert place is not None, "whatever stands in state came by a transaction"
-    sealed = decode_transaction(ledger.block(height).envelopes[place[1]]).arguments.words
-    about = Words(custodian.chain_id, patient, practitioner)
-    return {"words_sealed": len(sealed), "words": find_words(custodian.encryption_secrets, sealed, about)}

@@ -7,8 +7,19 @@ import msgspec
 from fastapi import APIRouter, Query, Request
 from starlette.responses import Response
 
-from node.api.problems import ProblemError, hint_of, not_found
-from node.api.replies import PathDid, ShortLimit, TypedId, body_of, decode_json, person, reply, typed
+from node.api.replies import (
+    PathDid,
+    ProblemError,
+    ShortLimit,
+    TypedId,
+    body_of,
+    decode_json,
+    hint_of,
+    not_found,
+    person,
+    reply,
+    typed,
+)
 from node.api.services import Services
 from node.contracts.entries import PEOPLE, STUDIES, Patient, StudyEntry, present_name
 from node.contracts.study import hospital_of, is_named, is_open, needs_ticket, sealed_rules_by_member, with_admission

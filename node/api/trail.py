@@ -10,8 +10,7 @@ import trio
 from fastapi import APIRouter, Depends, Path, Query, Request
 from starlette.responses import Response
 
-from node.api.problems import ProblemError, not_found
-from node.api.replies import MSGPACK, PathDid, TypedId, person, reply, typed
+from node.api.replies import MSGPACK, PathDid, ProblemError, TypedId, not_found, person, reply, typed
 from node.api.rights import viewer_of
 from node.api.services import Services
 from node.contracts.entries import MEMBERS, PEOPLE, STUDIES, MemberEntry, Patient, Practitioner, present_name

@@ -8,8 +8,7 @@ import msgspec
 from fastapi import APIRouter, Request
 from starlette.responses import Response
 
-from node.api.problems import ProblemError, hint_of
-from node.api.replies import QueryDid, body_of, decode_json, person, reply
+from node.api.replies import ProblemError, QueryDid, body_of, decode_json, hint_of, person, reply
 from node.api.rights import viewer_of
 from node.api.services import Services
 from node.contracts.protocol import version_in_force

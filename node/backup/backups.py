@@ -1,4 +1,7 @@
-"""Restores a backup: a member's own into a new home, or another member's into the home of its successor."""
+"""Creates, verifies and restores backups of a home. The node may keep running while a backup is created.
+
+A member restores its own backup into a new home. A successor adopts the backup of the member that it replaces.
+"""
 
 import errno
 import os
@@ -57,9 +60,6 @@ from node.keys.keyfile import create_key_file, load_key_file, public_key
 from node.keys.private_file import private_writer, write_private
 from storage.files import note_lost_votes
 from storage.schema.things import Thing
-
-# --- JOIN creation ----------------------------------------------------------------------------------------------------
-# Creates a backup of a home, also while its node runs, and verifies it.
 
 # --- Creating ---------------------------------------------------------------------------------------------------------
 # Only what is new since the last backup is copied.
@@ -337,9 +337,7 @@ def _open(backups: Backups, data_key: DataKey) -> None:
         return  # Every byte is authentic. Whether it matches the ledger's commitment, only the ledger can say.
 
 
-# --- JOIN restoration -------------------------------------------------------------------------------------------------
-
-# --- A member's own backup --------------------------------------------------------------------------------------------
+# --- Restoring a member's own backup ----------------------------------------------------------------------------------
 # The backup has no ledger: the node fetches it from the other members. It also lacks the votes that this node has
 # signed, which only the others remember. So the node follows without voting until its organisation appoints new keys.
 
@@ -425,7 +423,7 @@ def _fill_vault(vault: Vault, source: Vault, content: BackupSet, progress: Progr
     return missing
 
 
-# --- Another member's backup ------------------------------------------------------------------------------------------
+# --- Adopting another member's backup ---------------------------------------------------------------------------------
 # The node takes it in once it has succeeded that member, and may keep running meanwhile. The ciphertext goes into the
 # vault, where it opens nothing yet. Everything else waits in ``adopted/MEMBER.SET``.
 

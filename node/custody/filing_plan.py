@@ -601,7 +601,7 @@ class DeliveryError(Exception):
 
 
 class Delivery(msgspec.Struct, frozen=True, kw_only=True):
-    """One content of a request. ``StatedRecord`` in ``node.api.record`` explains the sender's statements.
+    """One content of a request. ``StatedRecord`` in ``node.api.replies`` explains the sender's statements.
 
     ``resource`` is None if the content is not one. ``pairing`` is None unless the sender has had its file paired.
     """

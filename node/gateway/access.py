@@ -1,4 +1,7 @@
-"""Reads and searches a patient's records for callers who may read them. It stores nothing."""
+"""Reads and searches a patient's records for callers who may read them. It stores nothing.
+
+The FHIR operations at the end, such as ``$break-the-glass``, get a caller the right to read.
+"""
 
 import logging
 import re
@@ -13,7 +16,7 @@ import msgspec
 import trio
 from starlette.responses import Response
 
-from node.api.problems import FHIR_MEDIA_TYPE, ProblemError
+from node.api.replies import FHIR_MEDIA_TYPE, OCTETS, ProblemError
 from node.custody.encryption import BlobError, decrypt_stream
 from node.fhir.classification import is_withdrawn
 from node.fhir.elements import FhirError, operation_outcome, values_at
@@ -66,8 +69,6 @@ from node.logins.messages import (
 from node.views.rendering import show_time_s
 from storage.schema.access import READS_MAX
 from storage.schema.codes import CATEGORIES
-
-# --- JOIN access ------------------------------------------------------------------------------------------------------
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.gateway")
@@ -216,7 +217,6 @@ AT_ONCE = 2
 """How many groups of one person's reads may run at once."""
 INLINE_BYTES_MAX = 64 * 1024
 """Up to this size, data is decrypted or parsed faster than a thread starts."""
-_OCTETS = "application/octet-stream"
 # The first bytes of other file types that hospitals store.
 _BEGINNINGS = {
     b"%PDF-": "application/pdf",
@@ -458,11 +458,11 @@ def document_in(content: bytes) -> tuple[bytes, str]:
     try:
         resource = read_resource(content)
     except ProblemError:
-        return content, _OCTETS
+        return content, OCTETS
     if attachment := _only_attachment(resource):
         stated = str(attachment.get("contentType"))
         with suppress(ValueError):  # If it is not base64, the whole resource is returned.
-            return b64decode(attachment["data"]), stated if _MEDIA_TYPE.fullmatch(stated) else _OCTETS
+            return b64decode(attachment["data"]), stated if _MEDIA_TYPE.fullmatch(stated) else OCTETS
     return content, FHIR_MEDIA_TYPE
 
 
@@ -677,8 +677,8 @@ def _warning(problems: list[ProblemError]) -> Resource:
     return {"resource": outcome, "search": {"mode": "outcome"}}
 
 
-# --- JOIN operations --------------------------------------------------------------------------------------------------
-# The operations: request a decision that the trail shows, open or agree to an emergency, declare a treatment.
+# --- Operations -------------------------------------------------------------------------------------------------------
+# They get the right to read: request a permit, open or agree to an emergency, declare a treatment.
 
 _OF_REFUSED = ("patient", "practitioner", "actor_name", "actor_role", "member", "hospital", "reason", "why", "time")
 

@@ -13,7 +13,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from node.api.problems import ProblemError
+from node.api.replies import ProblemError
 from node.api.replies import reply as json_reply
 from node.api.server import Limits
 from node.fhir.elements import URI_SYSTEM

@@ -14,7 +14,7 @@ import msgspec
 import trio
 from starlette.responses import Response
 
-from node.api.problems import ProblemError
+from node.api.replies import ProblemError
 from node.fhir.consent import Stated, complete_draft, read_consent
 from node.fhir.elements import FhirError, Names
 from node.fhir.search import PAGE

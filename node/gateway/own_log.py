@@ -16,7 +16,7 @@ import msgspec
 import trio
 from starlette.responses import Response
 
-from node.api.problems import ProblemError, words_of
+from node.api.replies import ProblemError, words_of
 from node.fhir.elements import operation_outcome
 from node.fhir.file_formats import as_utf8
 from node.gateway.requests import Asked, Json, information, reply

@@ -9,7 +9,7 @@ from urllib.parse import quote, unquote
 import msgspec
 from starlette.responses import Response
 
-from node.api.problems import ProblemError
+from node.api.replies import ProblemError
 from node.fhir.elements import URI_SYSTEM
 from node.fhir.people import merged_ids, merged_numbers, merged_with, same_people, trait_elements
 from node.gateway.requests import (

@@ -15,9 +15,16 @@ import msgspec
 import trio
 from starlette.responses import Response
 
-from node.api.problems import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, hint_of
-from node.api.record import BODY_BYTES_MAX, StatedRecord
-from node.api.replies import MSGPACK, OCTETS
+from node.api.replies import (
+    FHIR_MEDIA_TYPE,
+    FHIR_PATH,
+    MSGPACK,
+    OCTETS,
+    STATED_BYTES_MAX,
+    ProblemError,
+    StatedRecord,
+    hint_of,
+)
 from node.fhir.classification import PEOPLE_AND_PLACES, Classification, classify
 from node.fhir.elements import URI_SYSTEM, FhirError
 from node.fhir.facts import RECORD_URN, file_parts
@@ -578,7 +585,7 @@ def _size_bytes(draft: Draft) -> int:
 
 
 def _bytes_max(asked: Asked) -> int:
-    return min(BODY_BYTES_MAX, asked.about.record_bytes_max)
+    return min(STATED_BYTES_MAX, asked.about.record_bytes_max)
 
 
 def _groups(asked: Asked, order: Sequence[Entry], drafts: Mapping[int, Draft]) -> Iterator[list[Entry]]:

@@ -1,4 +1,8 @@
-"""One FHIR request to the gateway: its caller, its search parameters, and the response that the client prefers."""
+"""What the gateway's subjects share to read a FHIR request and to write its response.
+
+``Asked`` is one request with its caller. The sections before it read and write resources, rewrite their references for
+a reader, and apply search parameters.
+"""
 
 import json
 import re
@@ -13,7 +17,7 @@ from urllib.parse import parse_qsl, unquote, urlencode
 import msgspec
 from starlette.responses import Response
 
-from node.api.problems import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, words_of
+from node.api.replies import FHIR_MEDIA_TYPE, FHIR_PATH, ProblemError, words_of
 from node.fhir.classification import is_withdrawn
 from node.fhir.elements import (
     FAULTS_MAX,
@@ -35,10 +39,10 @@ from node.keys.did import is_did
 from node.logins.messages import Configuration, Who
 from storage.schema.things import DIGIT, Thing
 
-# --- JOIN resources ---------------------------------------------------------------------------------------------------
-# Reads and writes FHIR resources in JSON without changing their numbers, and rewrites references for a reader.
+T = TypeVar("T")
 
-# --- JSON -------------------------------------------------------------------------------------------------------------
+
+# --- Resources in JSON ------------------------------------------------------------------------------------------------
 # Numbers keep their digits: 7.10 stays 7.10.
 
 Resource = dict[str, Any]
@@ -251,11 +255,6 @@ def untyped_records(value: Any) -> Iterator[str]:
             within += each.values()
         elif isinstance(each, list):
             within += each
-
-
-# --- JOIN requests ----------------------------------------------------------------------------------------------------
-
-T = TypeVar("T")
 
 
 # --- Searches ---------------------------------------------------------------------------------------------------------

@@ -22,8 +22,7 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from node.api.problems import ProblemError
-from node.api.replies import reply
+from node.api.replies import ProblemError, reply
 from node.api.web_pages import FOLDER, HEADERS, WebPages
 from node.config import is_private_address, without_default_port
 from node.gateway.token_socket import Answer, TokenSocket, refusal

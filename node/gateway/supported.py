@@ -6,7 +6,7 @@ from typing import Any, Literal, NamedTuple
 
 from starlette.responses import Response
 
-from node.api.problems import ProblemError
+from node.api.replies import ProblemError
 from node.fhir.classification import PEOPLE_AND_PLACES
 from node.fhir.elements import R4_TYPES
 from node.fhir.search import ADDED, DATES, DOCUMENT, PAGE, TOKENS

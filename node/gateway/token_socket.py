@@ -14,7 +14,7 @@ import h11
 import msgspec
 import trio
 
-from node.api.problems import RETRY_AFTER_S, ProblemError
+from node.api.replies import RETRY_AFTER_S, ProblemError
 from node.fhir.elements import FIELD
 from storage.schema.access import READS_MAX
 from storage.schema.protocol import OWN_VERSION, PROTOCOL_HEADER

@@ -3,7 +3,7 @@
 import trio
 from starlette.responses import Response
 
-from node.api.problems import ProblemError
+from node.api.replies import ProblemError
 from node.fhir.search import PAGE
 from node.gateway.consent import next_page
 from node.gateway.people import searched_patient

@@ -1,6 +1,9 @@
 """The token socket: answers only people and programs with a valid access token. ``messages`` describes its routes.
 
-``rights`` decides which of the node's other routes they may use. This file forwards these requests.
+It answers these itself, and forwards requests for the node's other routes. The first two sections decide who may send
+which. People act with the keys that the hospital keeps for them, and see what ``node.api.rights`` permits. Programs may
+use some of the operator's routes, depending on their scopes, and so may staff, depending on their office. None of these
+returns the content of a record.
 """
 
 import hmac
@@ -21,16 +24,18 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from node.api.app import FREE, SMALL_BODY_BYTES_MAX, create_app
-from node.api.problems import (
+from node.api.replies import (
     RETRY_AFTER_S,
     ProblemError,
     answer_bug,
     answer_disk_error,
     answer_http_error,
     answer_problem,
+    body_of,
+    decode_json,
     hint_of,
+    reply,
 )
-from node.api.replies import body_of, decode_json, reply
 from node.api.rights import Caller, Places, Repeated, whole
 from node.api.server import Limits
 from node.api.services import Services
@@ -120,16 +125,9 @@ from storage.schema.declaring import DECLARED
 from storage.schema.emergency import Vouch
 from storage.schema.transaction import Transaction, decode_transaction, encode_envelope
 
-# --- JOIN rights ------------------------------------------------------------------------------------------------------
-# Decides who may use which route on the token socket: people, programs, and staff in an office.
-#
-# People act with the keys that the hospital keeps for them, and see what ``node.api.rights`` permits. Programs may use
-# some of the operator's routes, depending on their scopes, and so may staff, depending on their office. None of these
-# returns the content of a record.
-
 log = logging.getLogger("caretrace.logins")
 
-# --- People and programs ----------------------------------------------------------------------------------------------
+# --- Rights of people and programs ------------------------------------------------------------------------------------
 
 OPEN_PATHS = (CONFIGURATION, TOKEN)
 """These need no token."""
@@ -200,7 +198,7 @@ def may_send_as_person(login: Login, method: str, path: str, pages: PagesSetting
     return method == "GET" or is_counter or _ASKING.fullmatch(path) is not None
 
 
-# --- Offices: the desk, and privacy officers --------------------------------------------------------------------------
+# --- Rights of offices: the desk, and privacy officers ----------------------------------------------------------------
 # ``ROUTES`` opens some of the operator's routes to each office. ``node.api.rights`` limits their answers to what
 # concerns this member. ``SIGNED_FOR`` names the calls that the member's key signs for an office.
 
@@ -369,8 +367,6 @@ def _call_in(request: bytes) -> Transaction:
     except (msgspec.DecodeError, DecodeError, RecursionError) as error:
         raise LoginError(Failure.INVALID, "bytes.malformed", f"this is not a call to sign: {error}") from None
 
-
-# --- JOIN routes ------------------------------------------------------------------------------------------------------
 
 # --- The routes that only this socket has, and the answers to errors --------------------------------------------------
 

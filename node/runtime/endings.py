@@ -1,4 +1,7 @@
-"""Decides which errors end a node, and explains them to its operator."""
+"""Decides what keeps a node from starting or ends it, and explains this to its operator.
+
+The first reason is another node in the same home, so the lock of a home is here too.
+"""
 
 import errno
 import fcntl
@@ -23,8 +26,11 @@ from storage.schema.invite import InviteError
 from storage.sqlite import DAMAGED, FileDamagedError
 from storage.vote_log import VoteLogError
 
-# --- JOIN home_lock ---------------------------------------------------------------------------------------------------
-# Lets only one node run in a home: the process holds an exclusive lock on the pid file until it ends.
+log = logging.getLogger("caretrace.runtime")
+
+
+# --- One node in a home -----------------------------------------------------------------------------------------------
+# The process holds an exclusive lock on the pid file until it ends.
 #
 # A command that starts a node in the background takes the lock, and passes it on as the node's standard input. So the
 # home is never free while the node is still loading.
@@ -72,11 +78,7 @@ def _is_handed_over(pid_file: int) -> bool:
         return False  # There is no standard input.
 
 
-# --- JOIN endings -----------------------------------------------------------------------------------------------------
-
-TASK_AGAIN_S = 60.0
-
-log = logging.getLogger("caretrace.runtime")
+# --- Errors that end a node -------------------------------------------------------------------------------------------
 
 
 # Errors that the operator can fix. Any other error that ends a node is a bug in CareTrace. Its traceback is shown.
@@ -176,6 +178,11 @@ def leaves(group: BaseExceptionGroup[BaseException]) -> Iterator[BaseException]:
             yield from leaves(error)
         else:
             yield error
+
+
+# --- Errors that do not end a node ------------------------------------------------------------------------------------
+
+TASK_AGAIN_S = 60.0
 
 
 class Sustained:

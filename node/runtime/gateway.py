@@ -1,9 +1,13 @@
-"""The process of a gateway: a FHIR server that uses one node, and runs until a signal stops it."""
+"""The process of a gateway: a FHIR server that uses one node, and runs until a signal stops it.
+
+It must not import ``parts`` or ``endings``: they load libp2p and the rest of a node.
+"""
 
 import logging
 import math
 import signal
 import socket
+import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
@@ -11,9 +15,9 @@ from pathlib import Path
 
 import trio
 
-from node.api.problems import ProblemError
+from node.api.replies import ProblemError
 from node.api.server import ListenError, listen_tcp, serve
-from node.config import GatewaySettings, Home
+from node.config import ConfigError
 from node.custody.threads import share_interpreter
 from node.gateway.access import confirm_reads
 from node.gateway.app import create_gateway
@@ -21,12 +25,9 @@ from node.gateway.consent import Drafts
 from node.gateway.own_log import Spool, Syslog, tls_settings
 from node.gateway.requests import Asked
 from node.gateway.token_socket import TokenSocket
-from node.logins.tokens import ProviderError, discover, load_programs
-from node.runtime.endings import StartError
 from node.runtime.logs import set_up_logs
-from node.runtime.parts import wall_ms
 
-# --- JOIN gateway -----------------------------------------------------------------------------------------------------
+__all__ = ["ListenError", "run"]
 
 CONNECTIONS_MAX = 512
 
@@ -54,22 +55,16 @@ def run(
     pages for staff at the OpenID provider, or empty.
 
     Raises:
-        StartError: the address is in use, or does not belong to this machine.
+        ListenError: an address is in use, or does not belong to this machine.
+        ConfigError: the files for ATNA cannot be used.
     """
     set_up_logs(log_level, log_format)
     share_interpreter()
-    listener = _listen(host, port)
+    listener = listen_tcp(host, port)
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     with listener, closing(Drafts(folder / "drafts.db")) as drafts, ExitStack() as stack:
         tasks = [stack.enter_context(_receiving_atna(atna, node_socket, folder))] if atna else []
         trio.run(partial(_run, node_socket, drafts, listener, client_secret, tasks), strict_exception_groups=True)
-
-
-def _listen(host: str, port: int) -> socket.socket:
-    try:
-        return listen_tcp(host, port)
-    except ListenError as error:
-        raise StartError(error.code, str(error)) from None
 
 
 @contextmanager
@@ -78,8 +73,8 @@ def _receiving_atna(atna: Atna, node_socket: Path, folder: Path) -> Iterator[Tas
         context = tls_settings(*atna[2:])
     except OSError as error:
         detail = f"the files for --atna must be PEM, and the key must be the certificate's, unencrypted: {error}"
-        raise StartError("config.invalid", detail) from None
-    with _listen(*atna[:2]) as listener, closing(Spool(folder / "atna.db")) as spool:
+        raise ConfigError("config.invalid", detail) from None
+    with listen_tcp(*atna[:2]) as listener, closing(Spool(folder / "atna.db")) as spool:
 
         async def receive() -> None:
             log.info("the gateway receives ATNA messages on %s:%d", *listener.getsockname()[:2])
@@ -93,7 +88,7 @@ async def _run(
     node_socket: Path, drafts: Drafts, listener: socket.socket, client_secret: str, tasks: Sequence[Task]
 ) -> None:
     done, waiting = trio.open_memory_channel[tuple[Asked, str]](math.inf)
-    app, stop = create_gateway(node_socket, drafts, done, wall_ms, client_secret), trio.Event()
+    app, stop = create_gateway(node_socket, drafts, done, _wall_ms, client_secret), trio.Event()
     async with trio.open_nursery() as nursery:
         nursery.start_soon(confirm_reads, waiting, _log_problem)
         nursery.start_soon(_handle_signals, stop)
@@ -105,6 +100,10 @@ async def _run(
     log.info("the gateway has stopped")
 
 
+def _wall_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
 async def _handle_signals(stop: trio.Event) -> None:
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async for _ in signals:
@@ -113,27 +112,3 @@ async def _handle_signals(stop: trio.Event) -> None:
 
 def _log_problem(problem: ProblemError) -> None:
     log.warning("the ledger was not told that a record has come: %s", problem)
-
-
-# --- JOIN logins ------------------------------------------------------------------------------------------------------
-# Checks whether people can log in at a hospital: reads the settings, and asks the OpenID provider.
-
-__all__ = ["ProviderError", "check_programs", "check_provider"]
-
-
-def check_programs(home: Home, settings: GatewaySettings) -> None:
-    """Read the keys of the hospital's programs.
-
-    Raises:
-        ConfigError: a key cannot be read, or a scope is not allowed for programs.
-    """
-    load_programs(home, settings.programs)
-
-
-def check_provider(home: Home, settings: GatewaySettings) -> None:
-    """Fetch the keys of the provider that the settings name.
-
-    Raises:
-        ProviderError: it does not answer, or breaks the OpenID Connect protocol.
-    """
-    discover(settings.issuer, home.resolve(settings.ca) if settings.ca else None)

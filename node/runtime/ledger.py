@@ -1,25 +1,36 @@
-"""Opens a node's ledger and vote log, and checks the ledger for its operator.
+"""Opens a node's ledger and vote log, checks the ledger for its operator, and heals a damaged one.
 
 ``caretrace doctor`` and ``caretrace ledger verify`` load this module, so it must not import libp2p or trio.
 """
 
+import faulthandler
 import logging
 import shutil
-from collections.abc import Callable, Iterator, Sequence
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
+from node.config import Home
 from node.contracts.members import genesis_state
 from node.contracts.protocol import scheduled_upgrade
 from node.execution.transition import Execution, execute_block, trail_of
 from storage import integrity
-from storage.database import STATE, Database, DatabaseError, opened_copy
-from storage.files import are_votes_lost, arriving_folder, make_folder, quarantined, replace_ledger, votes_file
+from storage.database import STATE, Database, DatabaseCorruptError, DatabaseError, opened_copy
+from storage.files import (
+    are_votes_lost,
+    arriving_folder,
+    make_folder,
+    quarantined,
+    replace_ledger,
+    set_aside,
+    votes_file,
+)
 from storage.integrity import REPLAY_PREFIX, Progress, Report
 from storage.ledger import Ledger, LedgerError
-from storage.schema.block import Header
+from storage.schema.block import Header, faults_tolerated
 from storage.schema.codec import tagged_digest
 from storage.schema.genesis import Genesis, load_file
 from storage.schema.members import Upgrade
@@ -28,9 +39,13 @@ from storage.snapshot import is_whole
 from storage.vote_log import VoteLog, VoteLogAheadError, VoteLogError
 
 log = logging.getLogger("caretrace.runtime")
+healing_log = logging.getLogger("caretrace.healing")
 
 
 LEDGER_FOLDER = "ledger"
+
+
+# --- Opening ----------------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,3 +204,75 @@ def _executor(genesis: Genesis) -> Callable[[Header, Sequence[Transaction], Ledg
         return execute_block(header, transactions, ledger, genesis)
 
     return execute
+
+
+# --- Healing ----------------------------------------------------------------------------------------------------------
+# The node moves a damaged or lost ledger to quarantine, and fetches a new one from the other members. If it finds the
+# damage while it runs, ``heal_running`` in ``replica`` restarts it first.
+#
+# Nothing is repaired in place. The node's votes are in its vote log, not in the ledger. So the node follows without
+# voting until the new ledger has reached the height of that log, and then votes again (docs/adr/0019).
+
+
+def put_aside(data: Path, damage: DatabaseError, votes: str) -> None:
+    """Move the ledger of a data folder to quarantine, and note there the name of its vote log.
+
+    Raises:
+        QuarantineFullError: quarantine already has too many ledgers that this disk has damaged.
+    """
+    name = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
+    place = set_aside(data / LEDGER_FOLDER, name, f"{damage.code}: {damage}", votes)
+    healing_log.error(
+        "the ledger is damaged: %s. It is now in %s, and the other members send a new one",
+        damage,
+        place,
+    )
+
+
+def can_be_fetched_again(height: int, reached: Iterable[int], validator_count: int) -> bool:
+    """Tell whether enough connected members say that they have reached this node's height."""
+    return sum(at >= height for at in reached) > faults_tolerated(validator_count)
+
+
+def ignore_damage(damage: DatabaseCorruptError) -> None:
+    """Log the damage, and leave the ledger unchanged for an operator who wants to look at it first."""
+    healing_log.error("the ledger is damaged: %s. It is left as it is", damage)
+
+
+# --- Files that cannot be read ----------------------------------------------------------------------------------------
+# LevelDB maps its tables into memory. If a page cannot be read, there is no exception: the kernel kills the process
+# with SIGBUS. Python then writes a note to the home. The next start reads every file of the ledger in the ordinary way,
+# and so gets an error with the reason and the file name.
+
+
+_PART_BYTES = 1 << 20
+
+
+@contextmanager
+def noting_read_errors(home: Home, data: Path) -> Iterator[None]:
+    """Write a note to the home if the kernel kills the process because of an unreadable page.
+
+    Raises:
+        OSError: this happened to the previous process, and this file still cannot be read.
+    """
+    home.run_folder.mkdir(mode=0o700, exist_ok=True)
+    if home.ended_by_read_error:
+        _read_all(data)
+        log.warning("the disk with %s could not be read, which ended the node; now all files are readable", data)
+    with home.fault_file.open("w") as note:
+        faulthandler.enable(note, all_threads=False)
+        try:
+            yield
+        finally:
+            faulthandler.disable()
+
+
+def _read_all(data: Path) -> None:
+    for path in sorted([*(data / LEDGER_FOLDER).glob("*"), *data.glob("votes-*.log")]):
+        try:
+            with path.open("rb", buffering=0) as file:
+                while file.read(_PART_BYTES):
+                    pass
+        except OSError as error:
+            error.filename = str(path)  # Errors from reading do not name the file.
+            raise

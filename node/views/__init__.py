@@ -1,5 +1,4 @@
 """JSON views: what the HTTP interface shows of the ledger, read from the state and the blocks.
 
-Each subject has one file. ``patients`` lists the patients of a practitioner or a delegate, and ``rendering`` has what
-all views use.
+Each subject has one file, and ``rendering`` has what all views use.
 """

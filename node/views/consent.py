@@ -24,14 +24,15 @@ from node.contracts.policy import (
     decide_as_holder,
     decide_emergency,
     explain,
+    names_nobody,
     provision_name,
 )
+from node.contracts.protocol import version_in_force
 from node.contracts.registry import execute
 from node.contracts.rule import Call, Overlay
 from node.fhir.consent import Stated, write_consent
 from node.fhir.elements import Names
 from node.views.access import holders_deciding
-from node.views.people import is_paused, paused_for
 from node.views.rendering import (
     LIST_LENGTH_MAX,
     Keep,
@@ -45,7 +46,7 @@ from node.views.rendering import (
 )
 from storage.schema.access import AccessDenied, AccessPermitted
 from storage.schema.block import Header, Outcome, single_outcomes
-from storage.schema.consent import Exclude, Grant
+from storage.schema.consent import Exclude, Grant, Provision
 from storage.schema.declaring import StateReader
 from storage.schema.genesis import Genesis
 from storage.schema.things import Thing
@@ -293,6 +294,47 @@ def _because(decision: Decision, consents: list[tuple[bytes, ConsentEntry]], ask
         return "an emergency needs no grant"
     words = explain(decision, consents, asked)
     return words.replace(Thing.CONSENT.id(_DRAFT), "the draft").replace(Thing.EXCLUSION.id(_DRAFT), "the draft")
+
+
+# --- Consents that are paused -----------------------------------------------------------------------------------------
+# A consent does not follow a practitioner to another hospital until the patient agrees.
+
+
+def paused_for(state: StateReader, entry: ConsentEntry, time_s: int) -> list[bytes]:
+    """Return the people whom a consent names but does not permit now, because they have changed hospital."""
+    end_s = entry.provision.period.end
+    if entry.ended_ms is not None or (end_s is not None and time_s > end_s) or version_in_force(state) < 3:
+        return []
+    permitted = dict.fromkeys(_permitted(state, entry.provision, is_grant=not entry.is_exclusion))
+    return [each for each in permitted if entry.time_ms <= asleep_until_ms(state, entry.patient, each)]
+
+
+def is_paused(state: StateReader, entry: ConsentEntry, paused: list[bytes]) -> bool:
+    """Tell whether a consent decides nothing now: it is only for the ``paused`` people, and denies nothing."""
+    root = entry.provision
+    if not paused or root.members or root.roles or root.studies or names_nobody(root):
+        return False
+    return _only_permits(root) and set(_named(state, root)) <= set(paused)
+
+
+def _only_permits(provision: Provision) -> bool:
+    return provision.effect == "permit" and all(map(_only_permits, provision.provisions))
+
+
+def _permitted(state: StateReader, provision: Provision, *, is_grant: bool) -> Iterator[bytes]:
+    """Yield the people whom a provision, or one inside it, permits by name or as members of a care team."""
+    # A grant can name people in a denial, and then permit them something as an exception.
+    has_exception = any(inner.effect == "permit" and names_nobody(inner) for inner in provision.provisions)
+    if provision.effect == "permit" or (is_grant and has_exception):
+        yield from _named(state, provision)
+    for inner in provision.provisions:
+        yield from _permitted(state, inner, is_grant=is_grant)
+
+
+def _named(state: StateReader, provision: Provision) -> Iterator[bytes]:
+    yield from provision.practitioners
+    for team in provision.care_teams:
+        yield from entry.practitioners if (entry := CARE_TEAMS.get(state, team)) else ()
 
 
 # --- Requests for a consent -------------------------------------------------------------------------------------------

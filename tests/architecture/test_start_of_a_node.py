@@ -2,6 +2,8 @@ import json
 import subprocess
 import sys
 
+import pytest
+
 from tests.support.source_tree import ROOT
 
 # What a node loads only when it needs it: login tokens, vaults in S3, the text of PDFs, and backups.
@@ -25,3 +27,19 @@ def test_libp2p_can_still_use_the_http_clients_that_were_not_loaded() -> None:
     program = f"{LOAD_NODE}; from libp2p.security.tls.autotls.acme import requests as seen; import requests"
 
     subprocess.run([sys.executable, "-c", f"{program}; assert seen.get is requests.get"], cwd=ROOT, check=True)
+
+
+@pytest.mark.parametrize(
+    ("module", "unwanted"),
+    [
+        ("node.runtime.gateway", {"libp2p", "node.api.services"}),
+        ("node.runtime.logins", {"libp2p", "fastapi"}),
+        ("node.runtime.ledger", {"libp2p", "trio"}),
+    ],
+)
+def test_a_gateway_and_the_checks_of_doctor_do_not_load_a_whole_node(module: str, unwanted: set[str]) -> None:
+    program = f"import {module}, json, sys; print(json.dumps(sorted(sys.modules)))"
+
+    done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True, capture_output=True, text=True)
+
+    assert unwanted & set(json.loads(done.stdout)) == set()

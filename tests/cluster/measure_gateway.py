@@ -20,7 +20,7 @@ from typing import Any
 import requests
 
 from cli.client import Json
-from node.api.record import StatedRecord
+from node.api.replies import StatedRecord
 from storage.schema.record import REGISTERED_MAX
 from tests.support.running_network import RunningNetwork, running_network
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import trio
 import trio.testing
 
-from node.api.services import Commits, NamedPeople
+from node.api.services import Commits
 from node.config import Home, MailSettings
 from node.custody import threads
 from node.custody.access import Gatekeeper, Reader
@@ -36,6 +36,7 @@ from node.metrics import Metrics
 from node.own_log.seals import NamePolicy, OwnLog, PatientLogs, Sealer
 from node.replication.chain import Chain
 from node.trade.house import Handler, House
+from node.views.people import NamedPeople
 from node.views.treatment import treats
 from storage.ledger import Ledger
 from storage.schema.access import RequestAccess

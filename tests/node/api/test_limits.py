@@ -9,7 +9,7 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
-from node.api.problems import ProblemError, answer_problem
+from node.api.replies import ProblemError, answer_problem
 from node.api.server import HEADERS_MAX, Limits
 from tests.support.served import asking, raw_exchange, served
 

@@ -8,7 +8,6 @@ from typing import Any
 import httpx
 import pytest
 
-from node.api import record as filing
 from node.contracts.entries import RECORDS
 from node.contracts.policy import UNDATED
 from node.custody.deposits import About
@@ -217,7 +216,7 @@ async def test_records_entered_in_error_or_of_another_patient_are_named(
 async def test_pages_name_each_record_once_and_damaged_ones_too(
     north: MemberNode, client: httpx.AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(filing, "PAGE_RECORDS", 3)
+    monkeypatch.setattr("node.api.record.PAGE_RECORDS", 3)
     records = [await stored(north, PCR | {"id": f"o-{number}"}, "document") for number in range(7)]
     (blob, *_) = (north.folder / "vault").iterdir()
     change_byte(blob, 60)

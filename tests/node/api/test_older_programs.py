@@ -7,7 +7,7 @@ import pytest
 from starlette.requests import Request
 
 from node.api.rights import Caller
-from node.api.services import OlderPrograms
+from node.api.server import OlderPrograms
 from storage.schema.consent import Revoke
 from storage.schema.people import RegisterPatient
 from storage.schema.protocol import NEWEST, OWN_VERSION, PROTOCOL_HEADER, RELEASED, named_version

@@ -8,9 +8,9 @@ from typing import Any
 import httpx
 import pytest
 
-from node.api.services import NamedPeople
 from node.custody.encryption import Words, seal_words
 from node.keys.did import encode_did
+from node.views.people import NamedPeople
 from storage.schema.access import RequestAccess
 from storage.schema.codec import typed_id
 from storage.schema.consent import AnswerRequest, AskForConsent, ChangeCareTeam, Exclude, Grant, Period

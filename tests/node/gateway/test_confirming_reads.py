@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import trio
 
-from node.api.problems import ProblemError
+from node.api.replies import ProblemError
 from node.gateway.access import confirm_reads
 from node.gateway.requests import Asked, Search
 from node.gateway.token_socket import TokenSocket

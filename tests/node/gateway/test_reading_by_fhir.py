@@ -7,7 +7,7 @@ from typing import Any
 import trio
 import trio.testing
 
-from node.api.problems import FHIR_MEDIA_TYPE
+from node.api.replies import FHIR_MEDIA_TYPE
 from node.gateway.access import document_in
 from node.gateway.token_socket import Together
 from storage.schema.codec import typed_id

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 import trio
 
-from node.api.problems import ProblemError
+from node.api.replies import ProblemError
 from node.fhir.elements import URI_SYSTEM
 from node.gateway.token_socket import exchange
 from node.keys.did import encode_did

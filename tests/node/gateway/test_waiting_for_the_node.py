@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from node.api.problems import ProblemError
+from node.api.replies import ProblemError
 from node.gateway import token_socket as waiting
 from node.gateway.token_socket import exchange
 

@@ -4,7 +4,7 @@ import pytest
 
 from node.backup.sets import BackupNote
 from node.contracts.members import PROPOSAL_MS
-from node.runtime.duties import backup_duties, vote_duties
+from node.runtime.status import backup_duties, vote_duties
 from storage.schema.members import Propose, Remove, Upgrade, VoteOn
 from storage.schema.transaction import derived_id
 from tests.support.small_ledger import of_member

@@ -55,7 +55,7 @@ async def node_status_of(
         parts.start(nursery, partial(secrets.token_bytes, 16))
         await trio.testing.wait_all_tasks_blocked(0.01)
         try:
-            yield NodeStatus(parts, data)
+            yield NodeStatus(parts, home)
         finally:
             nursery.cancel_scope.cancel()
     ledger.close()

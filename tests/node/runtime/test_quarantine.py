@@ -3,8 +3,7 @@ from pathlib import Path
 
 import pytest
 
-from node.runtime.healing import can_be_fetched_again, put_aside
-from node.runtime.ledger import open_ledger, open_vote_log, take_arrived
+from node.runtime.ledger import can_be_fetched_again, open_ledger, open_vote_log, put_aside, take_arrived
 from storage.database import DatabaseCorruptError
 from storage.files import QUARANTINES_MAX, QuarantineFullError, quarantined, votes_file
 from storage.vote_log import VoteLogAheadError, VoteLogLostError

@@ -12,14 +12,14 @@ import pytest
 
 from cli.running import last_ending
 from node.config import Home
-from node.runtime.healing import noting_read_errors
+from node.runtime.ledger import noting_read_errors
 from storage.database import DiskFailedError, DiskFullError, translate
 
 READS_A_TABLE_THAT_IS_GONE = """
 import os, sys
 from pathlib import Path
 from node.config import Home
-from node.runtime.healing import noting_read_errors
+from node.runtime.ledger import noting_read_errors
 from storage.database import STATE, Database
 
 home = Home(Path(sys.argv[1]))

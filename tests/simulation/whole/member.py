@@ -8,8 +8,7 @@ import trio
 
 from node.mempool import Mempool
 from node.replication.peer_info import Program
-from node.runtime.healing import put_aside
-from node.runtime.ledger import opened
+from node.runtime.ledger import opened, put_aside
 from node.runtime.replica import Identity, Replica
 from storage.database import DatabaseCorruptError, DatabaseError, DatabaseLostError
 from storage.files import arriving_folder, votes_file
