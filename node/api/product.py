@@ -1,4 +1,9 @@
-"""The routes about products: this member's acts, the verification of packs, the pharmacy counter, and implants."""
+"""The routes about medicines and devices. ``node.trade`` does the work; this file reads requests and writes answers.
+
+``Products`` has this member's acts, verification, history and stock. ``PharmacyCounter`` serves the page for
+pharmacists. Both scan and judge packs, with the two sections at the end. ``Implants`` follows devices after they were
+implanted, so that recalls reach them.
+"""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from functools import partial
