@@ -46,7 +46,7 @@ from storage.database import (
 )
 from storage.files import created_marker, make_folder, mark_created
 from storage.merkle.list_tree import EMPTY_ROOT, HASH_BYTES, Frontier, leaf_hash
-from storage.merkle.state_tree import SPLITS_SINCE, StateTree, entry_leaf
+from storage.merkle.state_tree import SPLITS_SINCE, StateTree, entry_leaves
 from storage.schema.block import (
     OUTCOME,
     Certificate,
@@ -540,10 +540,8 @@ def _check_beginning(reader: Reader, genesis: Genesis, genesis_state: Mapping[by
 
 def genesis_root(genesis: Genesis, genesis_state: Mapping[bytes, bytes]) -> bytes:
     """Return the root of the state at height 0."""
-    splits = genesis.body.version >= SPLITS_SINCE
-    tree = StateTree(genesis.body.tree_depth, lambda _: b"", (lambda *_: b"") if splits else None)
-    hashes = {sha256(key).digest(): sha256(value).digest() for key, value in genesis_state.items()}
-    return tree.prepare({key: entry_leaf(key, value) for key, value in hashes.items()}).root
+    tree = StateTree(genesis.body.tree_depth, splits=genesis.body.version >= SPLITS_SINCE)
+    return tree.prepare(entry_leaves(genesis_state)).root
 
 
 def _load_head(reader: Reader, genesis: Genesis) -> tuple[Head, Epochs]:

@@ -16,14 +16,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryFile
 from threading import Lock, RLock
-from typing import Any, Self
+from typing import Any, Self, TypeVar
 from zlib import crc32
 
 from storage.database import AREAS, STATE, Database, DatabaseCorruptError, Reader
 from storage.merkle import list_tree
 from storage.merkle.list_tree import EMPTY_ROOT, HASH_BYTES, digest
 from storage.merkle.state_tree import (
-    DEPTH_MAX,
     FANOUT,
     NODE_BYTES,
     SPLITS_SINCE,
@@ -35,6 +34,7 @@ from storage.merkle.state_tree import (
     bucket_root,
     child_towards,
     entry_leaf,
+    entry_leaves,
     make_bucket,
     part_count,
     path_bounds,
@@ -47,7 +47,7 @@ from storage.schema.receipt import StateEntry, StateProof
 # Computes the hashes of the state tree from the stored entries, and keeps them in files that nobody trusts.
 
 if list_tree.IS_COMPILED:
-    from storage.merkle import compiled
+    from storage import compiled
 
 _HASHES_PER_COMPARISON = 64
 
@@ -57,37 +57,30 @@ class Subtrees:
 
     Where buckets split, the results are cached (``SubtreeFile``). So a start needs only the hashes at the depth of
     genesis, however large the state is.
+
+    Attributes:
+        cached: returns the content of the subtree with a path and a hash; None if the cache does not have it.
+        load: returns the same, from the entries if necessary. It raises ``DatabaseCorruptError`` if they have another
+            hash.
+        keep: caches subtrees by their paths.
+        close: frees the memory and the disk space of the cache.
     """
 
     def __init__(self, database: Reader, depth: int) -> None:
         """Read from this database, for a tree with this depth of genesis."""
         self._database = database
         self._depth = depth
-        self._file: SubtreeFile | None = None
-        self._creating = Lock()
+        file = SubtreeFile(database.path if isinstance(database, Database) else None)
+        self.cached = file.finder(lambda _path, _hash: None)
+        self.load = file.finder(self._from_entries)
+        self.keep = file.put_all
+        self.close = file.clear
 
-    def close(self) -> None:
-        """Free the memory and the disk space of the cache."""
-        if self._file is not None:
-            self._file.clear()
-
-    def load(self, path: int, expected: bytes) -> bytes:
-        """Return the content of a subtree where buckets split: from the cache, or else from its entries.
-
-        Raises:
-            DatabaseCorruptError: the entries do not have the expected hash.
-        """
-        content = self.cached(path, expected)
-        if content is None:
-            found, content = self.split(path, self.bucket(path))
-            compare(path, found, expected)
+    def _from_entries(self, path: int, expected: bytes) -> bytes:
+        found, content = subtree = self.split(path, self.bucket(path))
+        compare(path, found, expected)
+        self.keep({path: subtree})
         return content
-
-    def cached(self, path: int, expected: bytes) -> bytes | None:
-        """Return the same without reading the database; None if the cache does not have it."""
-        if expected == EMPTY_ROOT:
-            return b""
-        return None if self._file is None else self._file.get(path, expected)
 
     def split(self, path: int, bucket: Bucket) -> Subtree:
         """Return the subtree with these entries. If they need more than one bucket, cache all its levels."""
@@ -96,15 +89,6 @@ class Subtrees:
         if below:
             self.keep(below | {path: top})
         return top
-
-    def keep(self, subtrees: Mapping[int, Subtree]) -> None:
-        """Cache subtrees by their paths."""
-        # Out of descriptors, for example. The state works without the file, and the next call tries again.
-        with self._creating, suppress(OSError):
-            if self._file is None and isinstance(self._database, Database):
-                self._file = SubtreeFile(self._database.path)
-        if self._file is not None:
-            self._file.put_all(subtrees)
 
     def bucket(self, path: int) -> Bucket:
         """Return all stored entries of a subtree as one bucket."""
@@ -178,7 +162,7 @@ def compare(path: int, found: bytes, expected: bytes) -> None:
 
 
 # --- Caching subtrees -------------------------------------------------------------------------------------------------
-# The lower levels of the state tree are cached: in memory up to a limit, and the rest in a temporary file.
+# Where buckets split, they and their nodes are cached: in memory up to a limit, and the rest in a temporary file.
 #
 # Otherwise, each write would have to read its bucket from LevelDB and hash all of its values again.
 #
@@ -196,6 +180,8 @@ _HEAD = struct.Struct("<32sIH")
 _HEAD_BYTES = _HEAD.size
 _UNIT_BYTES = 64
 _UNITS_MAX = 1 << 32
+_SMALL_BYTES = 1 << 20  # A small state uses no more of each reserved memory, and should not pay for a huge page.
+T = TypeVar("T")
 
 
 def memory_bytes_max(system: Path = Path("/")) -> int:
@@ -217,7 +203,8 @@ def reserve_memory(size: int) -> mmap.mmap:
     """Return zeroed memory for random access. The system provides it only when it is written."""
     memory = mmap.mmap(-1, size, mmap.MAP_PRIVATE)
     with suppress(AttributeError, OSError):  # Huge pages save time, but not every system has them.
-        memory.madvise(mmap.MADV_HUGEPAGE)
+        if size > _SMALL_BYTES:
+            memory.madvise(mmap.MADV_HUGEPAGE, _SMALL_BYTES)
     return memory
 
 
@@ -228,17 +215,10 @@ class SubtreeFile:
     follows. Keys are hashes, so no subtree is needed more often than another, and none moves back into memory.
     """
 
-    def __init__(self, folder: Path) -> None:
-        """Create the file in this folder.
-
-        Raises:
-            OSError: it cannot be created.
-        """
-        with TemporaryFile(dir=folder) as file:
-            self._file = os.dup(file.fileno())
-        weakref.finalize(self, os.close, self._file)
-        if hasattr(os, "posix_fadvise"):
-            os.posix_fadvise(self._file, 0, 0, os.POSIX_FADV_RANDOM)
+    def __init__(self, folder: Path | None) -> None:
+        """Create the file in this folder once it is needed. Without a folder, use only the memory."""
+        self._folder = folder
+        self._file = -1
         # Start and size of each slot's space in the file, in units. The system provides memory only for used pages.
         self._starts = memoryview(reserve_memory(4 * SLOT_COUNT)).cast("I")
         self._sizes = reserve_memory(SLOT_COUNT)
@@ -251,10 +231,17 @@ class SubtreeFile:
         self._end = 0
         self._writing = Lock()
 
+    def finder(self, otherwise: Callable[[int, bytes], T]) -> Callable[[int, bytes], bytes | T]:
+        """Return a function like ``get`` that knows empty subtrees, and calls ``otherwise`` for those that it lacks."""
+
+        def find(path: int, expected: bytes) -> bytes | T:
+            content = b"" if expected == EMPTY_ROOT else self.get(path, expected)
+            return otherwise(path, expected) if content is None else content
+
+        return compiled.finder(self._cache, find) if list_tree.IS_COMPILED else find
+
     def get(self, path: int, expected: bytes) -> bytes | None:
         """Return the content of a subtree if the cache has it with this hash."""
-        if list_tree.IS_COMPILED and (known := compiled.find_record(self._cache, path, expected)) is not None:
-            return known
         slot = path % SLOT_COUNT
         start, size = self._starts[slot], self._sizes[slot] * _UNIT_BYTES
         in_memory = start < self._memory_units
@@ -270,12 +257,12 @@ class SubtreeFile:
         is_whole = len(content) == length and (in_memory or crc32(found + content) == checksum)
         return content if found == expected and is_whole else None
 
-    def put_all(self, subtrees: Mapping[int, Subtree]) -> None:
+    def put_all(self, subtrees: dict[int, Subtree]) -> None:
         """Store subtrees by their paths, as far as there is space for them."""
         starts, sizes, memory, memory_units = self._starts, self._sizes, self._memory, self._memory_units
         with self._writing:
             if list_tree.IS_COMPILED:
-                subtrees = compiled.overwrite_records(self._cache, dict(subtrees))
+                subtrees, self._end = compiled.store_records(self._cache, subtrees, self._end)
             for path, (value, content) in subtrees.items():
                 slot, size = path % SLOT_COUNT, _HEAD_BYTES + len(content)
                 if size > sizes[slot] * _UNIT_BYTES and not self._grow(slot, len(content)):
@@ -285,8 +272,17 @@ class SubtreeFile:
                     memory[at : at + size] = _HEAD.pack(value, 0, len(content)) + content
                 else:
                     record = _HEAD.pack(value, crc32(value + content), len(content)) + content
-                    with suppress(OSError):
-                        os.pwrite(self._file, record, (starts[slot] - memory_units) * _UNIT_BYTES)
+                    with suppress(OSError):  # Out of descriptors or space. The next record tries again.
+                        os.pwrite(self._opened(), record, (starts[slot] - memory_units) * _UNIT_BYTES)
+
+    def _opened(self) -> int:
+        if self._file < 0 and self._folder is not None:
+            with TemporaryFile(dir=self._folder) as file:
+                self._file = os.dup(file.fileno())
+            weakref.finalize(self, os.close, self._file)
+            if hasattr(os, "posix_fadvise"):
+                os.posix_fadvise(self._file, 0, 0, os.POSIX_FADV_RANDOM)
+        return self._file
 
     def _grow(self, slot: int, content_bytes: int) -> bool:
         """Give a slot new space, if any is left. Its old space is not reused."""
@@ -394,8 +390,7 @@ def _decode_change(entries: bytes) -> dict[int, bytes]:
 
 # --- JOIN state -------------------------------------------------------------------------------------------------------
 
-# Each cache uses up to twice this size. The buckets of a million entries at depth 4 take 71 MB. Once they have
-# split, their nodes take 34 MB.
+# Each cache uses up to twice this size. Before they split, the buckets of a million entries take 71 MB.
 BUCKETS_BYTES_MAX = 64 << 20
 VALUES_BYTES_MAX = 32 << 20
 _VALUE_OVERHEAD_BYTES = 200
@@ -429,8 +424,9 @@ class State:
         """Create the state of a database that contains no entries, for a protocol version."""
         self._database = database
         self._subtrees = Subtrees(database, depth)
-        self._tree = StateTree(depth, self._bucket, self._subtrees.load if version >= SPLITS_SINCE else None)
-        self._buckets = _Buckets(self._tree.bucket_count)
+        splits = version >= SPLITS_SINCE
+        self._tree = StateTree(depth, self._subtrees.load if splits else self._bucket, splits=splits)
+        self._buckets = Recent(BUCKETS_BYTES_MAX)  # By path, until they split.
         self._ahead: SplitHashes | None = None
         self._splitting = RLock()
         self._values = _Values(VALUES_BYTES_MAX, self._find)
@@ -453,8 +449,9 @@ class State:
         state = cls(database, depth, version)
         tree, hashes = state._tree, {}
         for index, bucket in state._subtrees.buckets(0, tree.bucket_count):
-            hashes[index], content = state._hashed(tree, index, bucket)
-            state._buckets.put_all({index: content})
+            subtree = state._hashed(tree, index, bucket)
+            hashes[index] = subtree[0]
+            state._keep({tree.bucket_count + index: subtree})
         tree.restore(hashes.items())
         return state
 
@@ -515,12 +512,7 @@ class State:
             if next(self._ahead.outdated(), None) is not None:
                 raise DatabaseCorruptError(AREAS[STATE], "not what the head's certificate covers")
             hashes = self._ahead.hashes()
-        # The cache of buckets belongs to the current tree until this one replaces it.
-        tree: StateTree = StateTree(
-            old.depth,
-            lambda index: self._bucket(index) if self._tree is tree else self._uncached(tree, index),
-            self._subtrees.load,
-        )
+        tree = StateTree(old.depth, self._subtrees.load, splits=True)
         tree.restore(hashes)
         return tree
 
@@ -600,9 +592,10 @@ class State:
         """
         tree = self._tree
         index = bucket_index(key_hash, tree.depth)
-        path, content = tree.bucket_count + index, self._buckets.peek(index)
-        if content is None:
-            return tree.bucket_hash(index) == EMPTY_ROOT
+        path, expected = tree.bucket_count + index, tree.bucket_hash(index)
+        if expected == EMPTY_ROOT:
+            return True
+        content = self._subtrees.cached(path, expected) if tree.splits else self._buckets.young.get(path)
         while content is not None and len(content) == NODE_BYTES:
             path, expected = child_towards(path, content, key_hash)
             content = self._subtrees.cached(path, expected)
@@ -620,21 +613,18 @@ class State:
             DatabaseCorruptError: stored entries do not match the root.
         """
         base = self._split_tree() if version >= SPLITS_SINCE and not self._tree.splits else self._tree
-        # The same as entry_leaf, without the cost of a call.
-        leaves = {
-            key_hash: None if value is None else digest(b"\x00" + key_hash + digest(value))
-            for key_hash, value in zip(map(digest, writes), writes.values(), strict=True)
-        }
+        leaves = entry_leaves(writes)
+        if 0 in self._checked:
+            # A bucket must be marked as checked before a block changes it: see _check.
+            for index in {bucket_index(key_hash, base.depth) for key_hash in leaves}:
+                self._check(index, index + 1)
         tree = base.prepare(leaves)
-        for index in tree.buckets:
-            # The tree has loaded it, which compares it. It must be marked before the block is written: see _check.
-            self._checked[index] = 1
         return PreparedState(tree.root, base, tree, writes, tuple(leaves))
 
     def stage(self, prepared: PreparedState, batch: Any) -> None:
         """Add the prepared writes to the batch of their block, which must be written next."""
         if self._kept is not None:
-            changed = prepared.tree.hashes
+            changed = prepared.tree.levels[0]
             self._kept.append(changed if prepared.base is self._tree else {**prepared.base.hashes(), **changed})
         put = batch.put
         for key_hash, value in zip(prepared.key_hashes, prepared.writes.values(), strict=True):
@@ -648,16 +638,10 @@ class State:
         prepared.base.apply(prepared.tree)
         if prepared.base is not self._tree:
             with self._splitting:
-                self._tree, self._buckets, self._ahead = prepared.base, _Buckets(prepared.base.bucket_count), None
+                self._tree, self._buckets, self._ahead = prepared.base, Recent(0), None
         if self._kept is not None and self._kept.is_long:
             self._kept.write(self._tree.hashes())
-        buckets, below = prepared.tree.buckets, prepared.tree.below
-        self._buckets.put_all(buckets)
-        if below:
-            self._subtrees.keep(below)
-            if self._tree.depth == DEPTH_MAX:  # A million nodes do not fit into the cache of buckets.
-                first, hashes = self._tree.bucket_count, prepared.tree.hashes
-                self._subtrees.keep({first + index: (hashes[index], each) for index, each in buckets.items()})
+        self._keep(prepared.tree.subtrees)
         with self._lock:
             self._applied_count += 1
             # All at once: readers take no lock, and must find each entry that another new entry refers to.
@@ -672,7 +656,7 @@ class State:
         tree, key_hash = self._tree, digest(key)
         index = bucket_index(key_hash, tree.depth)
         path, expected, families = tree.bucket_count + index, tree.bucket_hash(index), tree.families_of(index)
-        content = (self._buckets.peek(index) or self._subtrees.load(path, expected)) if tree.splits else b""
+        content = self._subtrees.load(path, expected) if tree.splits else b""
         while len(content) == NODE_BYTES:
             families = (content[1:], *families)
             path, expected = child_towards(path, content, key_hash)
@@ -683,24 +667,19 @@ class State:
         compare(path, bucket_root(bucket), expected)
         return StateProof(entries, families)
 
-    def _bucket(self, index: int) -> bytes:
-        kept = self._buckets.get(index)
-        if kept is not None:
-            return kept
-        content = self._uncached(self._tree, index)
-        if content:
-            self._buckets.put_all({index: content})
-        return content
+    def _keep(self, subtrees: dict[int, Subtree]) -> None:
+        if self._tree.splits:
+            self._subtrees.keep(subtrees)
+        else:
+            self._buckets.put_all({path: bucket for path, (_, bucket) in subtrees.items()})
 
-    def _uncached(self, tree: StateTree, index: int) -> bytes:
-        """Return the content at an index of the depth of genesis, compared with the tree."""
-        path, expected = tree.bucket_count + index, tree.bucket_hash(index)
-        if expected == EMPTY_ROOT and self._checked[index]:
-            return b""
-        if tree.splits and expected != EMPTY_ROOT:
-            return self._subtrees.load(path, expected)
-        bucket = self._subtrees.bucket(path)
-        compare(path, bucket_root(bucket), expected)
+    def _bucket(self, path: int, expected: bytes) -> Bucket:
+        """Return a bucket of a tree that does not split."""
+        bucket = b"" if expected == EMPTY_ROOT else self._buckets.get(path)
+        if bucket is None:
+            bucket = self._subtrees.bucket(path)
+            compare(path, bucket_root(bucket), expected)
+            self._buckets.put_all({path: bucket})
         return bucket
 
     def _hashed(self, tree: StateTree, index: int, bucket: Bucket) -> Subtree:
@@ -786,45 +765,3 @@ class _Values:
         if self._put_bytes + len(self.young) * _VALUE_OVERHEAD_BYTES > self._bytes_max:
             self.old, self._put_bytes = dict(self.young), 0
             self.young.clear()
-
-
-class _Buckets:
-    """A cache of the content at the depth of genesis, by index: buckets, or nodes if they have split.
-
-    Nodes have one size, so they are overwritten in place. Freeing and allocating each would cost several cache misses.
-    """
-
-    def __init__(self, count: int) -> None:
-        self._places = min(count, 1 + BUCKETS_BYTES_MAX // NODE_BYTES)
-        self._has_nodes = False
-        # A place holds a node unless it begins with zero. A node hides an older entry of the other cache.
-        self._nodes = reserve_memory(self._places * NODE_BYTES)
-        self._others = Recent(BUCKETS_BYTES_MAX)
-
-    def peek(self, index: int) -> bytes | None:
-        """Return a content without changing the cache. Any thread may call it."""
-        node = self._has_nodes and self._nodes[index * NODE_BYTES : (index + 1) * NODE_BYTES]
-        return node if node and node[0] else self._others.young.get(index)
-
-    def get(self, index: int) -> bytes | None:
-        """Return a content, and keep it in the cache for longer."""
-        at = index * NODE_BYTES
-        if self._has_nodes and index < self._places and self._nodes[at]:
-            return self._nodes[at : at + NODE_BYTES]
-        return self._others.get(index)
-
-    def put_all(self, contents: Mapping[int, bytes]) -> None:
-        """Store contents by index."""
-        self._has_nodes = self._has_nodes or NODE_BYTES in map(len, contents.values())
-        if not self._has_nodes:
-            self._others.put_all(contents)
-            return
-        nodes, places = self._nodes, self._places
-        others = {index: each for index, each in contents.items() if len(each) != NODE_BYTES or index >= places}
-        self._others.put_all(others)
-        for index, content in contents.items():
-            at = index * NODE_BYTES
-            if index not in others:
-                nodes[at : at + NODE_BYTES] = content
-            elif index < places and nodes[at]:
-                nodes[at] = 0

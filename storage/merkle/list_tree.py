@@ -3,16 +3,16 @@
 Leaves and inner nodes are hashed with different prefixes, so that nobody can present an inner node as a leaf. All
 functions are pure. Sizes and indexes count leaves, and hashes have 32 bytes.
 
-``compiled.c`` repeats the hot loops of this module and of the state tree. The Python defines the results.
+``storage/compiled.c`` repeats the hot loops of this module and of the state tree. The Python defines the results.
 """
 
 from collections.abc import Iterable, Sequence
 from hashlib import sha256
 
 # The beginning of the SHA-256 of compiled.c. A build from any other source is not used.
-COMPILED_SOURCE = "ea25b9768982f113"
+COMPILED_SOURCE = "87de13588d9f749e"
 try:
-    from storage.merkle import compiled
+    from storage import compiled
 except ImportError:
     IS_COMPILED = False
 else:

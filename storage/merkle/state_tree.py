@@ -20,7 +20,7 @@ from storage.merkle import list_tree
 from storage.merkle.list_tree import digest
 
 if list_tree.IS_COMPILED:
-    from storage.merkle import compiled
+    from storage import compiled
 
 HASH_BYTES = list_tree.HASH_BYTES
 FANOUT = 16
@@ -48,6 +48,14 @@ LoadSubtree = Callable[[int, bytes], bytes]
 def entry_leaf(key_hash: bytes, value_hash: bytes) -> bytes:
     """Return the leaf hash of one entry of the state (RFC 6962, 2.1)."""
     return digest(b"\x00" + key_hash + value_hash)
+
+
+def entry_leaves(writes: Mapping[bytes, bytes | None]) -> dict[bytes, bytes | None]:
+    """Return the leaf hashes of values by the hashes of their keys, in the same order. None stays None."""
+    if list_tree.IS_COMPILED:
+        return compiled.entry_leaves(dict(writes))
+    hashed = zip(map(digest, writes), writes.values(), strict=True)
+    return {key_hash: None if value is None else entry_leaf(key_hash, digest(value)) for key_hash, value in hashed}
 
 
 def bucket_index(key_hash: bytes, depth: int) -> int:
@@ -152,33 +160,26 @@ def _above(level: bytes | bytearray) -> bytes:
 class PreparedTree:
     """The tree after a set of writes. Nothing is changed until ``apply``, so it can be dropped.
 
-    ``buckets`` and ``hashes`` have what changed at the depth of genesis, by index: buckets, or nodes if they have
-    split. ``below`` has the changed subtrees under these, by path. ``families`` contains for each level, buckets first,
-    the changed groups of 16 siblings by the index of their parent.
+    ``subtrees`` has the changed buckets and nodes at the depth of genesis and below, by path. ``levels`` has the changed
+    hashes of each level from the depth of genesis upwards, by ascending index.
     """
 
     base: bytes
     root: bytes
-    buckets: Mapping[int, Bucket]
-    hashes: Mapping[int, bytes]
-    below: Mapping[int, Subtree]
-    families: tuple[Mapping[int, bytearray], ...]
+    subtrees: dict[int, Subtree]
+    levels: tuple[dict[int, bytes], ...]
 
 
 class StateTree:
     """The hashes of the tree down to the depth of genesis. Computes how a set of writes changes them."""
 
-    def __init__(self, depth: int, load: Callable[[int], bytes], load_below: LoadSubtree | None = None) -> None:
-        """Create the tree of an empty state. Its buckets split if ``load_below`` is given.
-
-        ``load`` returns the content at an index of the depth of genesis, and ``load_below`` that of deeper subtrees.
-        """
+    def __init__(self, depth: int, load: LoadSubtree = lambda _path, _hash: b"", *, splits: bool = False) -> None:
+        """Create the tree of an empty state. ``load`` finds the subtrees that earlier writes have left."""
         assert 1 <= depth <= DEPTH_MAX, "genesis bounds the depth"
         self.depth = depth
         self.bucket_count = FANOUT**depth
-        self.splits = load_below is not None
+        self.splits = splits
         self._load = load
-        self._load_below = load_below
         # Level 0 holds the hashes of the buckets, the last one the 16 children of the root.
         self._levels: list[bytearray] = []
         current = list_tree.EMPTY_ROOT
@@ -194,49 +195,34 @@ class StateTree:
 
     def restore(self, hashes: Iterable[tuple[int, bytes]]) -> None:
         """Do the same as ``fill``, from the hashes of the buckets."""
-        for index, value in hashes:
-            self._levels[0][index * HASH_BYTES : (index + 1) * HASH_BYTES] = value
+        _set_hashes(self._levels[0], dict(hashes))
         for below, above in zip(self._levels, self._levels[1:], strict=False):
             above[:] = _above(below)
         self.root = node_hash(self._levels[-1])
 
     def prepare(self, leaves: Mapping[bytes, bytes | None]) -> PreparedTree:
         """Compute the tree after these changes: leaf hashes by key hash, None for a deleted entry."""
-        below: dict[int, Subtree] = {}
+        subtrees: dict[int, Subtree] = {}
         if list_tree.IS_COMPILED:
-            buckets, of_buckets = compiled.changed_subtrees(
-                dict(leaves), self.depth, self._load, self._load_below, split, _merged, below
+            hashes = compiled.changed_subtrees(
+                dict(leaves), self.depth, self._levels[0], self._load, self.splits, split, _merged, subtrees
             )
-        elif self._load_below is None:
-            buckets = self._changed_buckets(leaves)
-            of_buckets = {index: bucket_root(bucket) for index, bucket in buckets.items()}
         else:
-            buckets, of_buckets = self._changed_subtrees(leaves, self._load_below, below)
-        changed_level = compiled.changed_level if list_tree.IS_COMPILED else _changed_level
-        families, hashes = [], of_buckets
+            hashes = self._changed_subtrees(leaves, subtrees)
+        levels = []
         for level in self._levels:
-            family, hashes = changed_level(level, hashes)
-            families.append(family)
-        return PreparedTree(self.root, hashes.get(0, self.root), buckets, of_buckets, below, tuple(families))
+            levels.append(hashes)
+            hashes = (compiled.changed_parents if list_tree.IS_COMPILED else _changed_parents)(level, hashes)
+        return PreparedTree(self.root, hashes.get(0, self.root), subtrees, tuple(levels))
 
-    def _changed_buckets(self, leaves: Mapping[bytes, bytes | None]) -> dict[int, Bucket]:
-        buckets: dict[int, Bucket] = {}
-        for key_hash, leaf in leaves.items():
-            index = bucket_index(key_hash, self.depth)
-            bucket = buckets[index] if index in buckets else self._load(index)
-            buckets[index] = _changed(bucket, key_hash, leaf)
-        return buckets
-
-    def _changed_subtrees(
-        self, leaves: Mapping[bytes, bytes | None], load: LoadSubtree, below: dict[int, Subtree]
-    ) -> tuple[dict[int, bytes], dict[int, bytes]]:
-        """Return the new contents and hashes at the depth of genesis, by index. Add the deeper ones to ``below``."""
-        first = self.bucket_count
+    def _changed_subtrees(self, leaves: Mapping[bytes, bytes | None], subtrees: dict[int, Subtree]) -> dict[int, bytes]:
+        """Add the changed subtrees to ``subtrees``. Return their hashes at the depth of genesis, by ascending index."""
+        first, load = self.bucket_count, self._load
         changed: dict[int, bytes] = {}
         shrunk: set[int] = set()
         for key_hash, leaf in leaves.items():
             path = first + bucket_index(key_hash, self.depth)
-            content = changed[path] if path in changed else self._load(path - first)
+            content = changed[path] if path in changed else load(path, self.bucket_hash(path - first))
             while len(content) == NODE_BYTES:
                 changed[path] = content
                 if leaf is None:
@@ -244,31 +230,22 @@ class StateTree:
                 path, value = child_towards(path, content, key_hash)
                 content = changed[path] if path in changed else load(path, value)
             changed[path] = _changed(content, key_hash, leaf)
-        contents, hashes = {}, {}
         for path in sorted(changed, reverse=True):  # Children come before their parents.
-            content = changed[path]
-            if path in shrunk:
-                content = _merged(path, content, below, load)
+            content = _merged(path, changed[path], subtrees, load) if path in shrunk else changed[path]
             if len(content) == NODE_BYTES:
-                value = digest(content)
-            elif len(content) <= _BUCKET_BYTES_MAX:
-                value = bucket_root(content)
+                subtrees[path] = digest(content), content
             else:
-                value, content = split(path, content, below)
-            if path < 2 * first:
-                contents[path - first], hashes[path - first] = content, value
-            else:
-                below[path] = value, content
+                subtrees[path] = split(path, content, subtrees) if self.splits else (bucket_root(content), content)
+            if path >= 2 * first:
                 parent, at = changed[path >> 4], 1 + (path & 15) * HASH_BYTES
-                changed[path >> 4] = parent[:at] + value + parent[at + HASH_BYTES :]
-        return contents, hashes
+                changed[path >> 4] = parent[:at] + subtrees[path][0] + parent[at + HASH_BYTES :]
+        return {path - first: subtrees[path][0] for path in sorted(changed) if path < 2 * first}
 
     def apply(self, prepared: PreparedTree) -> None:
         """Make the prepared tree the current one. It must have been prepared on this tree."""
         assert prepared.base == self.root, "the tree was prepared on another state"
-        for level, families in zip(self._levels, prepared.families, strict=True):
-            for index, children in families.items():
-                level[index * _FAMILY_BYTES : (index + 1) * _FAMILY_BYTES] = children
+        for level, hashes in zip(self._levels, prepared.levels, strict=True):
+            (compiled.set_hashes if list_tree.IS_COMPILED else _set_hashes)(level, hashes)
         self.root = prepared.root
 
     def part_hashes(self) -> bytes:
@@ -320,14 +297,17 @@ def _merged(path: int, node: bytes, below: Mapping[int, Subtree], load: LoadSubt
     return key_hashes + leaves
 
 
-def _changed_level(level: bytearray, hashes: dict[int, bytes], /) -> tuple[dict[int, bytearray], dict[int, bytes]]:
-    """Return the families of a level in which some hashes change, and the hashes of their parents."""
+def _changed_parents(level: bytearray, hashes: dict[int, bytes], /) -> dict[int, bytes]:
+    """Return the hashes of the parents, if these hashes of a level change."""
     families: dict[int, bytearray] = {}
     for index, value in hashes.items():
-        parent = index // FANOUT
-        family = families.get(parent)
-        if family is None:
-            family = families[parent] = level[parent * _FAMILY_BYTES : (parent + 1) * _FAMILY_BYTES]
-        at = index % FANOUT * HASH_BYTES
-        family[at : at + HASH_BYTES] = value
-    return families, {parent: node_hash(family) for parent, family in families.items()}
+        parent, place = divmod(index, FANOUT)
+        if parent not in families:
+            families[parent] = level[parent * _FAMILY_BYTES : (parent + 1) * _FAMILY_BYTES]
+        families[parent][place * HASH_BYTES : (place + 1) * HASH_BYTES] = value
+    return {parent: node_hash(family) for parent, family in families.items()}
+
+
+def _set_hashes(level: bytearray, hashes: dict[int, bytes], /) -> None:
+    for index, value in hashes.items():
+        level[index * HASH_BYTES : (index + 1) * HASH_BYTES] = value

@@ -1,14 +1,17 @@
 """How calls and events are declared: a call by ``@method`` on its arguments, an event by its class attributes."""
 
-import re
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from hashlib import sha256
 from types import UnionType
 from typing import Any, ClassVar, Generic, Protocol, TypeVar, TypeVarTuple, overload
 
 import msgspec
 
+from storage.merkle.list_tree import IS_COMPILED
 from storage.schema.codec import Form, Value, encode
+
+if IS_COMPILED:
+    from storage import compiled
 
 # --- JOIN declaring ---------------------------------------------------------------------------------------------------
 
@@ -168,10 +171,11 @@ class Key(Generic[*Parts]):
 
     def __call__(self, *parts: *Parts) -> bytes:
         """Return the key of one entry."""
-        key = self.word
-        for part in parts:
-            key += part if type(part) is bytes else _raw(part)
-        return key
+        return make_key(self.word, parts)
+
+
+def _make_key(word: bytes, parts: tuple[Any, ...], /) -> bytes:
+    return b"".join([word, *map(_raw, parts)])
 
 
 def _raw(part: Any) -> bytes:
@@ -196,31 +200,18 @@ class _Decoded(dict[bytes, V]):
         return decoded
 
 
-def _getter(key: Key[*Parts], decoded: _Decoded[V], default: Default) -> Callable[[StateReader, *Parts], V | Default]:
-    """Return the function that reads the entries of a table.
+def _getter(word: bytes, decoded: Mapping[bytes, Any], default: Any, /) -> Callable[..., Any]:
+    """Return the function that reads the entries of a table."""
 
-    Every rule reads several entries. So the common forms of keys have functions of their own, which are twice as fast
-    as the general one.
-    """
-    word = key.word
-    getters: dict[tuple[str, ...], Any] = {
-        (): lambda state: default if (value := state.get(word)) is None else decoded[value],
-        ("32",): lambda state, a: default if (value := state.get(word + a)) is None else decoded[value],
-        ("",): lambda state, a: default if (value := state.get(word + a.encode())) is None else decoded[value],
-        ("32", "32"): lambda state, a, b: default if (value := state.get(word + a + b)) is None else decoded[value],
-        ("32", ""): lambda state, a, b: (
-            default if (value := state.get(word + a + b.encode())) is None else decoded[value]
-        ),
-    }
-
-    def get(state: StateReader, *parts: *Parts) -> V | Default:
-        value = state.get(key(*parts))
+    def get(state: StateReader, *parts: Any) -> Any:
+        value = state.get(_make_key(word, parts))
         return default if value is None else decoded[value]
 
-    getter: Callable[[StateReader, *Parts], V | Default] = getters.get(
-        tuple(re.findall(r"<\w+ ?(\d*)>", key.text)), get
-    )
-    return getter
+    return get
+
+
+# A call reads about twenty entries.
+make_key, getter = (compiled.make_key, compiled.getter) if IS_COMPILED else (_make_key, _getter)  # type: ignore[possibly-undefined]
 
 
 class Table(Generic[V, Default, *Parts]):
@@ -250,7 +241,7 @@ class Table(Generic[V, Default, *Parts]):
         self.about = about
         self._default: Default = default
         self._decoded: _Decoded[V] = _Decoded(form)
-        self.get = _getter(key, self._decoded, default)
+        self.get: Callable[[StateReader, *Parts], V | Default] = getter(key.word, self._decoded, default)
 
     def get_at(self, state: StateReader, key: bytes) -> V | Default:
         """Read the entry under a key that ``key`` has returned."""
@@ -267,7 +258,7 @@ class Table(Generic[V, Default, *Parts]):
 
     def put(self, entry: V | None, *parts: *Parts) -> Writes:
         """Return the write that stores an entry, or removes it if it is None."""
-        return {self.key(*parts): None if entry is None else encode(entry)}
+        return {make_key(self.key.word, parts): None if entry is None else encode(entry)}
 
 
 # --- Recent transactions ----------------------------------------------------------------------------------------------

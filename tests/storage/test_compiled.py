@@ -16,7 +16,7 @@ from storage.state import SubtreeFile
 from tests.support.source_tree import ROOT
 
 if list_tree.IS_COMPILED:
-    from storage.merkle import compiled
+    from storage import compiled
 
 
 def in_python(function, *arguments):

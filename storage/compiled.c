@@ -1,0 +1,483 @@
+/* The hot loops of the state and its Merkle trees. The Python that calls them defines the results, and works without
+ * this file. After a change here, update COMPILED_SOURCE in merkle/list_tree.py and run scripts/setup.
+ */
+#define PY_SSIZE_T_CLEAN
+#include <Python.h>
+#include <dlfcn.h>
+
+enum {
+    HASH_BYTES = 32,
+    ENTRY_BYTES = 2 * HASH_BYTES,
+    FANOUT = 16,
+    FAMILY_BYTES = FANOUT * HASH_BYTES,
+    NODE_BYTES = 1 + FAMILY_BYTES,
+    BUCKET_BYTES_MAX = 16 * ENTRY_BYTES,
+    DEPTH_MAX = 5,
+};
+
+/* SHA-256 comes from the OpenSSL that hashlib has loaded. For short inputs, these calls are several times faster. */
+static int (*sha256_init)(void *context);
+static int (*sha256_update)(void *context, const void *data, size_t size);
+static int (*sha256_final)(char *hash, void *context);
+
+static void sha256(const void *data, size_t size, char *hash) {
+    uint64_t context[32]; /* OpenSSL's SHA256_CTX has 112 bytes. */
+    sha256_init(context);
+    sha256_update(context, data, size);
+    sha256_final(hash, context);
+}
+
+/* RFC 6962, 2.1, over leaf hashes that follow each other. */
+static void list_root(const char *leaves, Py_ssize_t count, char *hash) {
+    if (count == 0) {
+        sha256("", 0, hash);
+    } else if (count == 1) {
+        memcpy(hash, leaves, HASH_BYTES);
+    } else {
+        char node[1 + 2 * HASH_BYTES] = {1};
+        Py_ssize_t left = 1;
+        while (2 * left < count) left *= 2;
+        list_root(leaves, left, node + 1);
+        list_root(leaves + left * HASH_BYTES, count - left, node + 1 + HASH_BYTES);
+        sha256(node, sizeof node, hash);
+    }
+}
+
+static PyObject *refuse(const char *message) {
+    PyErr_SetString(PyExc_ValueError, message);
+    return NULL;
+}
+
+static int is_hash(PyObject *value) { return PyBytes_Check(value) && PyBytes_GET_SIZE(value) == HASH_BYTES; }
+
+static PyObject *new_hash(const char *hash) { return PyBytes_FromStringAndSize(hash, HASH_BYTES); }
+
+/* Sets an item, and releases the value. If the value is NULL, its error is passed on. */
+static int put(PyObject *dict, PyObject *key, PyObject *value) {
+    int status = value ? PyDict_SetItem(dict, key, value) : -1;
+    Py_XDECREF(value);
+    return status;
+}
+
+/* Returns a function whose first argument is this value, and releases the value. */
+static PyObject *bound(PyMethodDef *function, PyObject *value) {
+    PyObject *result = value ? PyCFunction_New(function, value) : NULL;
+    Py_XDECREF(value);
+    return result;
+}
+
+static PyObject *digest(PyObject *Py_UNUSED(module), PyObject *data) {
+    Py_buffer view;
+    char hash[HASH_BYTES];
+    if (PyObject_GetBuffer(data, &view, PyBUF_SIMPLE) < 0) return NULL;
+    sha256(view.buf, view.len, hash);
+    PyBuffer_Release(&view);
+    return new_hash(hash);
+}
+
+static PyObject *root(PyObject *Py_UNUSED(module), PyObject *leaves) {
+    char hash[HASH_BYTES];
+    if (!PyBytes_Check(leaves) || PyBytes_GET_SIZE(leaves) % HASH_BYTES) return refuse("leaves must be whole hashes");
+    list_root(PyBytes_AS_STRING(leaves), PyBytes_GET_SIZE(leaves) / HASH_BYTES, hash);
+    return new_hash(hash);
+}
+
+/* ---- Reading the tables of the state (schema/declaring.py) ---- */
+
+static PyObject *get_name; /* "get" */
+
+/* Returns the bytes of one part of a key. */
+static PyObject *raw_part(PyObject *part) {
+    if (PyBytes_Check(part)) return Py_NewRef(part);
+    if (PyUnicode_Check(part)) return PyUnicode_AsUTF8String(part);
+    if (PyLong_Check(part)) return PyObject_CallMethod(part, "to_bytes", "is", 8, "big");
+    return PyErr_Format(PyExc_TypeError, "a part of a key cannot be of the type %s", Py_TYPE(part)->tp_name);
+}
+
+static PyObject *key_of(PyObject *word, PyObject *const *parts, Py_ssize_t count) {
+    PyObject *key = Py_NewRef(word);
+    for (Py_ssize_t at = 0; key && at < count; at++) PyBytes_ConcatAndDel(&key, raw_part(parts[at]));
+    return key;
+}
+
+static PyObject *make_key(PyObject *Py_UNUSED(module), PyObject *const *arguments, Py_ssize_t count) {
+    if (count != 2 || !PyBytes_Check(arguments[0]) || !PyTuple_Check(arguments[1])) return refuse("it takes a word and parts");
+    return key_of(arguments[0], &PyTuple_GET_ITEM(arguments[1], 0), PyTuple_GET_SIZE(arguments[1]));
+}
+
+/* A table is a tuple: the word of its keys, its decoded values, and its default. */
+static PyObject *get_entry(PyObject *table, PyObject *const *arguments, Py_ssize_t count) {
+    if (count < 1) return refuse("it takes a state and the parts of a key");
+    PyObject *key = key_of(PyTuple_GET_ITEM(table, 0), arguments + 1, count - 1);
+    PyObject *value = key ? PyObject_CallMethodOneArg(arguments[0], get_name, key) : NULL;
+    Py_XDECREF(key);
+    if (value == Py_None) Py_SETREF(value, Py_NewRef(PyTuple_GET_ITEM(table, 2)));
+    else if (value) Py_SETREF(value, PyObject_GetItem(PyTuple_GET_ITEM(table, 1), value));
+    return value;
+}
+
+static PyObject *new_getter(PyObject *Py_UNUSED(module), PyObject *table) {
+    static PyMethodDef function = {"get", (PyCFunction)(void (*)(void))get_entry, METH_FASTCALL, NULL};
+    PyObject *word, *decoded, *missing;
+    return PyArg_ParseTuple(table, "SOO", &word, &decoded, &missing) ? bound(&function, Py_NewRef(table)) : NULL;
+}
+
+/* ---- The buckets of the state, and the nodes below the depth of genesis (merkle/state_tree.py) ---- */
+
+static PyObject *entry_leaves(PyObject *Py_UNUSED(module), PyObject *writes) {
+    PyObject *key, *value, *leaves = PyDict_Check(writes) ? PyDict_New() : refuse("writes must be a dictionary");
+    for (Py_ssize_t at = 0; leaves && PyDict_Next(writes, &at, &key, &value);) {
+        char entry[1 + ENTRY_BYTES] = {0}, leaf[HASH_BYTES];
+        if (!PyBytes_Check(key) || !(value == Py_None || PyBytes_Check(value))) {
+            Py_SETREF(leaves, refuse("keys and values must be bytes"));
+            break;
+        }
+        sha256(PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), entry + 1);
+        if (value != Py_None) {
+            sha256(PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), entry + 1 + HASH_BYTES);
+            sha256(entry, sizeof entry, leaf);
+        }
+        PyObject *key_hash = new_hash(entry + 1);
+        if (!key_hash || put(leaves, key_hash, value == Py_None ? Py_NewRef(Py_None) : new_hash(leaf)) < 0) Py_CLEAR(leaves);
+        Py_XDECREF(key_hash);
+    }
+    return leaves;
+}
+
+typedef struct {
+    unsigned char key[HASH_BYTES];
+    char leaf[HASH_BYTES];
+    char deletes;
+} Write;
+
+/* Python's functions load subtrees, and handle the rare splits and merges. */
+typedef struct {
+    PyObject *load, *split, *merged, *changed;
+    int splits;
+} Tree;
+
+static int by_key(const void *left, const void *right) { return memcmp(left, right, HASH_BYTES); }
+
+static int digit_of(const Write *write, int place) { return write->key[place / 2] >> (place % 2 ? 0 : 4) & 15; }
+
+static long index_of(const Write *write, int depth) {
+    return ((long)write->key[0] << 16 | write->key[1] << 8 | write->key[2]) >> (24 - 4 * depth);
+}
+
+/* Returns a bucket after some writes, which are sorted by key like its entries. */
+static PyObject *changed_bucket(PyObject *bucket, const Write *write, const Write *end) {
+    Py_ssize_t half = PyBytes_GET_SIZE(bucket) / 2, half_max = half + (end - write) * HASH_BYTES, from = 0, to = 0;
+    PyObject *changed = PyBytes_FromStringAndSize(NULL, 2 * half_max);
+    if (!changed) return NULL;
+    const char *old = PyBytes_AS_STRING(bucket);
+    char *keys = PyBytes_AS_STRING(changed), *leaves = keys + half_max;
+    while (from < half || write < end) {
+        int order = from == half ? 1 : write == end ? -1 : by_key(old + from, write->key);
+        if (order < 0 || !write->deletes) {
+            memcpy(keys + to, order < 0 ? old + from : (const char *)write->key, HASH_BYTES);
+            memcpy(leaves + to, order < 0 ? old + half + from : write->leaf, HASH_BYTES);
+            to += HASH_BYTES;
+        }
+        if (order <= 0) from += HASH_BYTES;
+        if (order >= 0) write++;
+    }
+    if (to < half_max) {
+        memmove(keys + to, leaves, to);
+        Py_SETREF(changed, PyBytes_FromStringAndSize(keys, 2 * to));
+    }
+    return changed;
+}
+
+static PyObject *changed_subtree(const Tree *, PyObject *, int, PyObject *, const Write *, const Write *, char *);
+
+/* Loads the subtree with this path and hash, applies writes, replaces the hash, and adds the result to `changed`. */
+static int change(const Tree *tree, PyObject *path, int digits, const Write *first, const Write *end, char *hash) {
+    PyObject *arguments[] = {path, path ? new_hash(hash) : NULL};
+    PyObject *old = arguments[1] ? PyObject_Vectorcall(tree->load, arguments, 2, NULL) : NULL;
+    PyObject *new = old ? changed_subtree(tree, path, digits, old, first, end, hash) : NULL;
+    PyObject *value = new ? new_hash(hash) : NULL;
+    int status = value ? put(tree->changed, path, PyTuple_Pack(2, value, new)) : -1;
+    Py_XDECREF(arguments[1]), Py_XDECREF(old), Py_XDECREF(new), Py_XDECREF(value);
+    return status;
+}
+
+static int change_child(const Tree *tree, PyObject *parent, int digits, const Write *first, const Write *end, char *hash) {
+    PyObject *fanout = PyLong_FromLong(FANOUT), *digit = PyLong_FromLong(digit_of(first, digits));
+    PyObject *base = fanout && digit ? PyNumber_Multiply(parent, fanout) : NULL;
+    PyObject *path = base ? PyNumber_Add(base, digit) : NULL;
+    int status = change(tree, path, digits + 1, first, end, hash);
+    Py_XDECREF(fanout), Py_XDECREF(digit), Py_XDECREF(base), Py_XDECREF(path);
+    return status;
+}
+
+/* Returns a node after some writes. It becomes a bucket if its entries fit into one. */
+static PyObject *changed_node(const Tree *tree, PyObject *path, int digits, PyObject *old, const Write *write, const Write *end) {
+    char node[NODE_BYTES], shrinks = 0;
+    if (digits == 2 * HASH_BYTES) return refuse("a node is deeper than a key is long");
+    memcpy(node, PyBytes_AS_STRING(old), NODE_BYTES);
+    while (write < end) {
+        const Write *first = write;
+        int digit = digit_of(first, digits);
+        for (; write < end && digit_of(write, digits) == digit; write++) shrinks |= write->deletes;
+        if (change_child(tree, path, digits, first, write, node + 1 + digit * HASH_BYTES) < 0) return NULL;
+    }
+    if (!shrinks) return PyBytes_FromStringAndSize(node, NODE_BYTES);
+    return PyObject_CallFunction(tree->merged, "Oy#OO", path, node, (Py_ssize_t)NODE_BYTES, tree->changed, tree->load);
+}
+
+static int is_content(const Tree *tree, PyObject *content) {
+    if (!PyBytes_Check(content)) return 0;
+    return PyBytes_GET_SIZE(content) == NODE_BYTES ? tree->splits : PyBytes_GET_SIZE(content) % ENTRY_BYTES == 0;
+}
+
+/* Returns the content of a subtree after some writes, and sets its hash. Its path has this many digits. */
+static PyObject *changed_subtree(
+    const Tree *tree, PyObject *path, int digits, PyObject *old, const Write *first, const Write *end, char *hash
+) {
+    if (!is_content(tree, old)) return refuse("a subtree is neither a bucket nor a node");
+    int was_node = PyBytes_GET_SIZE(old) == NODE_BYTES;
+    PyObject *new = was_node ? changed_node(tree, path, digits, old, first, end) : changed_bucket(old, first, end);
+    if (new && !was_node && tree->splits && PyBytes_GET_SIZE(new) > BUCKET_BYTES_MAX) {
+        Py_SETREF(new, PyObject_CallFunctionObjArgs(tree->split, path, new, tree->changed, NULL));
+        if (new) Py_SETREF(new, PySequence_GetItem(new, 1));
+    }
+    if (new && !is_content(tree, new)) Py_SETREF(new, refuse("a subtree is neither a bucket nor a node"));
+    if (!new) return NULL;
+    Py_ssize_t size = PyBytes_GET_SIZE(new);
+    if (size == NODE_BYTES) sha256(PyBytes_AS_STRING(new), size, hash);
+    else list_root(PyBytes_AS_STRING(new) + size / 2, size / ENTRY_BYTES, hash);
+    return new;
+}
+
+/* Returns a copy of all writes, sorted by key. The caller frees it. */
+static Write *sorted_writes(PyObject *leaves) {
+    Write *writes = PyMem_Calloc(PyDict_GET_SIZE(leaves), sizeof(Write)), *write = writes;
+    PyObject *key, *leaf;
+    if (!writes) return (Write *)PyErr_NoMemory();
+    for (Py_ssize_t at = 0; PyDict_Next(leaves, &at, &key, &leaf); write++) {
+        write->deletes = leaf == Py_None;
+        if (!is_hash(key) || !(write->deletes || is_hash(leaf))) {
+            PyMem_Free(writes);
+            return (Write *)refuse("keys and leaves must be hashes");
+        }
+        memcpy(write->key, PyBytes_AS_STRING(key), HASH_BYTES);
+        if (!write->deletes) memcpy(write->leaf, PyBytes_AS_STRING(leaf), HASH_BYTES);
+    }
+    qsort(writes, write - writes, sizeof(Write), by_key);
+    return writes;
+}
+
+static PyObject *changed_subtrees(PyObject *Py_UNUSED(module), PyObject *arguments) {
+    PyObject *leaves, *level;
+    Tree tree;
+    int depth;
+    if (!PyArg_ParseTuple(arguments, "O!iYOpOOO!", &PyDict_Type, &leaves, &depth, &level, &tree.load, &tree.splits,
+                          &tree.split, &tree.merged, &PyDict_Type, &tree.changed))
+        return NULL;
+    Py_buffer old; /* While it is held, no callback can resize the level. */
+    if (PyObject_GetBuffer(level, &old, PyBUF_SIMPLE) < 0) return NULL;
+    int fits = 1 <= depth && depth <= DEPTH_MAX && old.len == (Py_ssize_t)HASH_BYTES << 4 * depth;
+    Write *writes = fits ? sorted_writes(leaves) : (Write *)refuse("the depth is out of range, or not that of the level");
+    const Write *write = writes, *end = writes ? writes + PyDict_GET_SIZE(leaves) : NULL;
+    PyObject *hashes = writes ? PyDict_New() : NULL;
+    while (hashes && write < end) {
+        const Write *first = write;
+        long number = index_of(first, depth);
+        char hash[HASH_BYTES];
+        while (write < end && index_of(write, depth) == number) write++;
+        memcpy(hash, (char *)old.buf + number * HASH_BYTES, HASH_BYTES);
+        PyObject *index = PyLong_FromLong(number), *path = index ? PyLong_FromLong((1L << 4 * depth) + number) : NULL;
+        if (change(&tree, path, depth, first, write, hash) < 0 || put(hashes, index, new_hash(hash)) < 0) Py_CLEAR(hashes);
+        Py_XDECREF(index), Py_XDECREF(path);
+    }
+    PyMem_Free(writes);
+    PyBuffer_Release(&old);
+    return hashes;
+}
+
+/* ---- The levels above the buckets (merkle/state_tree.py) ---- */
+
+/* Returns the place of a hash in a level, or -1. Indexes must ascend, so this one must be above the previous one. */
+static Py_ssize_t place_in(PyObject *level, PyObject *index, PyObject *hash, Py_ssize_t previous) {
+    Py_ssize_t place = PyLong_AsSsize_t(index);
+    if (place > previous && place / FANOUT < PyByteArray_GET_SIZE(level) / FAMILY_BYTES && is_hash(hash)) return place;
+    refuse("a hash does not fit into its level");
+    return -1;
+}
+
+static int put_parent(PyObject *parents, Py_ssize_t place, const char *node) {
+    char hash[HASH_BYTES];
+    sha256(node, NODE_BYTES, hash);
+    PyObject *index = PyLong_FromSsize_t(place / FANOUT);
+    int status = index ? put(parents, index, new_hash(hash)) : -1;
+    Py_XDECREF(index);
+    return status;
+}
+
+static PyObject *changed_parents(PyObject *Py_UNUSED(module), PyObject *arguments) {
+    PyObject *level, *hashes, *index, *hash;
+    if (!PyArg_ParseTuple(arguments, "YO!", &level, &PyDict_Type, &hashes)) return NULL;
+    PyObject *parents = PyDict_New();
+    char node[NODE_BYTES] = {2}, failed = !parents;
+    Py_ssize_t previous = -1;
+    for (Py_ssize_t at = 0; !failed && PyDict_Next(hashes, &at, &index, &hash);) {
+        Py_ssize_t place = place_in(level, index, hash, previous);
+        int is_new_family = previous < 0 || place / FANOUT != previous / FANOUT;
+        if ((failed = place < 0 || (is_new_family && previous >= 0 && put_parent(parents, previous, node) < 0))) break;
+        if (is_new_family) memcpy(node + 1, PyByteArray_AS_STRING(level) + place / FANOUT * FAMILY_BYTES, FAMILY_BYTES);
+        memcpy(node + 1 + place % FANOUT * HASH_BYTES, PyBytes_AS_STRING(hash), HASH_BYTES);
+        previous = place;
+    }
+    if (failed || (previous >= 0 && put_parent(parents, previous, node) < 0)) Py_CLEAR(parents);
+    return parents;
+}
+
+static PyObject *set_hashes(PyObject *Py_UNUSED(module), PyObject *arguments) {
+    PyObject *level, *hashes, *index, *hash;
+    if (!PyArg_ParseTuple(arguments, "YO!", &level, &PyDict_Type, &hashes)) return NULL;
+    for (Py_ssize_t at = 0, place = -1; PyDict_Next(hashes, &at, &index, &hash);) {
+        if ((place = place_in(level, index, hash, place)) < 0) return NULL;
+        memcpy(PyByteArray_AS_STRING(level) + place * HASH_BYTES, PyBytes_AS_STRING(hash), HASH_BYTES);
+    }
+    Py_RETURN_NONE;
+}
+
+/* ---- The subtrees that are cached in memory (state.py). A record: hash (32), no checksum (4), length (2), content ---- */
+
+enum { UNIT_BYTES = 64, START_BYTES = 4, LENGTH_AT = 36, HEAD_BYTES = 38 };
+
+typedef struct {
+    Py_buffer memory, starts, sizes;
+} Cache;
+
+static void close_cache(Cache *cache) {
+    PyBuffer_Release(&cache->memory), PyBuffer_Release(&cache->starts), PyBuffer_Release(&cache->sizes);
+}
+
+static int open_cache(PyObject *parts, Cache *cache) {
+    *cache = (Cache){0};
+    Py_buffer *views[] = {&cache->memory, &cache->starts, &cache->sizes};
+    int is_open = PyTuple_Check(parts) && PyTuple_GET_SIZE(parts) == 3;
+    for (int at = 0; is_open && at < 3; at++) is_open = !PyObject_GetBuffer(PyTuple_GET_ITEM(parts, at), views[at], PyBUF_WRITABLE);
+    if (is_open && cache->sizes.len && cache->starts.len == cache->sizes.len * START_BYTES) return 1;
+    close_cache(cache);
+    refuse("a cache is memory, starts and sizes");
+    return 0;
+}
+
+/* Returns the slot of a path, or -1 for a long path, which is left to Python. */
+static Py_ssize_t slot_of(const Cache *cache, PyObject *path) {
+    Py_ssize_t number = PyLong_AsSsize_t(path);
+    if (number == -1) PyErr_Clear();
+    return number < 0 ? -1 : number % cache->sizes.len;
+}
+
+/* Returns the space of a slot if it is in memory, and sets how much content fits there. */
+static unsigned char *space_of(const Cache *cache, Py_ssize_t slot, size_t *room) {
+    uint32_t start;
+    if (slot < 0) return NULL;
+    memcpy(&start, (char *)cache->starts.buf + slot * START_BYTES, START_BYTES);
+    uint64_t at = (uint64_t)start * UNIT_BYTES, size = ((unsigned char *)cache->sizes.buf)[slot] * UNIT_BYTES;
+    if (!size || at + size > (uint64_t)cache->memory.len) return NULL;
+    *room = size - HEAD_BYTES;
+    return (unsigned char *)cache->memory.buf + at;
+}
+
+/* A finder is a tuple: the cache, the hash of an empty subtree, and the function for subtrees that are not in memory. */
+static PyObject *find_subtree(PyObject *finder, PyObject *const *arguments, Py_ssize_t count) {
+    Cache cache;
+    size_t room, length;
+    if (count != 2 || !is_hash(arguments[1])) return refuse("it takes a path and a hash");
+    const char *expected = PyBytes_AS_STRING(arguments[1]);
+    if (!memcmp(expected, PyBytes_AS_STRING(PyTuple_GET_ITEM(finder, 1)), HASH_BYTES)) return PyBytes_FromStringAndSize("", 0);
+    if (!open_cache(PyTuple_GET_ITEM(finder, 0), &cache)) return NULL;
+    const unsigned char *record = space_of(&cache, slot_of(&cache, arguments[0]), &room);
+    int found = record && (length = record[LENGTH_AT] | record[LENGTH_AT + 1] << 8) <= room && !memcmp(record, expected, HASH_BYTES);
+    PyObject *content = found ? PyBytes_FromStringAndSize((char *)record + HEAD_BYTES, length) : NULL;
+    close_cache(&cache);
+    return found ? content : PyObject_Vectorcall(PyTuple_GET_ITEM(finder, 2), arguments, 2, NULL);
+}
+
+static PyObject *new_finder(PyObject *Py_UNUSED(module), PyObject *arguments) {
+    static PyMethodDef function = {"find", (PyCFunction)(void (*)(void))find_subtree, METH_FASTCALL, NULL};
+    PyObject *cache, *otherwise;
+    char empty[HASH_BYTES];
+    if (!PyArg_ParseTuple(arguments, "OO", &cache, &otherwise)) return NULL;
+    list_root(NULL, 0, empty);
+    return bound(&function, Py_BuildValue("Oy#O", cache, empty, (Py_ssize_t)HASH_BYTES, otherwise));
+}
+
+/* Gives a slot that is too small new space at the `end` of the used units, if that is in memory. */
+static void grow(const Cache *cache, Py_ssize_t slot, size_t length, unsigned long long *end) {
+    unsigned char *size = (unsigned char *)cache->sizes.buf + slot, needed = 1 + (length / UNIT_BYTES + 3) / 4 * 4;
+    uint32_t start = *end;
+    if (HEAD_BYTES + length <= *size * (size_t)UNIT_BYTES || start != *end) return;
+    if (*end + needed > (size_t)cache->memory.len / UNIT_BYTES) return;
+    memcpy((char *)cache->starts.buf + slot * START_BYTES, &start, START_BYTES);
+    *size = needed, *end += needed;
+}
+
+/* Writes a subtree into its slot. Returns 0 if it gets no space in memory. */
+static int store_record(const Cache *cache, PyObject *path, PyObject *subtree, unsigned long long *end) {
+    Py_ssize_t slot = slot_of(cache, path);
+    if (slot < 0 || !PyTuple_Check(subtree) || PyTuple_GET_SIZE(subtree) != 2) return 0;
+    PyObject *hash = PyTuple_GET_ITEM(subtree, 0), *content = PyTuple_GET_ITEM(subtree, 1);
+    if (!is_hash(hash) || !PyBytes_Check(content) || PyBytes_GET_SIZE(content) > BUCKET_BYTES_MAX) return 0;
+    size_t room, length = PyBytes_GET_SIZE(content);
+    grow(cache, slot, length, end);
+    unsigned char *record = space_of(cache, slot, &room);
+    if (!record || length > room) return 0;
+    memcpy(record, PyBytes_AS_STRING(hash), HASH_BYTES);
+    record[LENGTH_AT] = length & 255, record[LENGTH_AT + 1] = length >> 8;
+    memcpy(record + HEAD_BYTES, PyBytes_AS_STRING(content), length);
+    return 1;
+}
+
+static PyObject *store_records(PyObject *Py_UNUSED(module), PyObject *arguments) {
+    Cache cache;
+    PyObject *parts, *subtrees, *path, *subtree;
+    unsigned long long end;
+    if (!PyArg_ParseTuple(arguments, "OO!K", &parts, &PyDict_Type, &subtrees, &end) || !open_cache(parts, &cache)) return NULL;
+    PyObject *rest = PyDict_New();
+    for (Py_ssize_t at = 0; rest && PyDict_Next(subtrees, &at, &path, &subtree);)
+        if (!store_record(&cache, path, subtree, &end) && PyDict_SetItem(rest, path, subtree) < 0) Py_CLEAR(rest);
+    close_cache(&cache);
+    return rest ? Py_BuildValue("NK", rest, end) : NULL;
+}
+
+/* ---- The module ---- */
+
+static int find_sha256(void) {
+    PyObject *hashlib = PyImport_ImportModule("_hashlib");
+    PyObject *name = hashlib ? PyModule_GetFilenameObject(hashlib) : NULL;
+    PyObject *file = name ? PyUnicode_EncodeFSDefault(name) : NULL;
+    PyErr_Clear(); /* A module that is built into Python has no file. Then the program itself is searched. */
+    void *library = dlopen(file ? PyBytes_AS_STRING(file) : NULL, RTLD_LAZY);
+    Py_XDECREF(hashlib), Py_XDECREF(name), Py_XDECREF(file);
+    return library && (sha256_init = dlsym(library, "SHA256_Init")) && (sha256_update = dlsym(library, "SHA256_Update")) &&
+           (sha256_final = dlsym(library, "SHA256_Final"));
+}
+
+static PyMethodDef functions[] = {
+    {"digest", digest, METH_O, NULL},
+    {"root", root, METH_O, NULL},
+    {"make_key", (PyCFunction)(void (*)(void))make_key, METH_FASTCALL, NULL},
+    {"getter", new_getter, METH_VARARGS, NULL},
+    {"entry_leaves", entry_leaves, METH_O, NULL},
+    {"changed_subtrees", changed_subtrees, METH_VARARGS, NULL},
+    {"changed_parents", changed_parents, METH_VARARGS, NULL},
+    {"set_hashes", set_hashes, METH_VARARGS, NULL},
+    {"finder", new_finder, METH_VARARGS, NULL},
+    {"store_records", store_records, METH_VARARGS, NULL},
+    {NULL, NULL, 0, NULL},
+};
+
+static PyModuleDef definition = {PyModuleDef_HEAD_INIT, .m_name = "compiled", .m_size = -1, .m_methods = functions};
+
+PyMODINIT_FUNC PyInit_compiled(void) {
+    if (!find_sha256()) return PyErr_Format(PyExc_ImportError, "this Python does not offer OpenSSL's SHA256_Init");
+    PyObject *module = (get_name = PyUnicode_InternFromString("get")) ? PyModule_Create(&definition) : NULL;
+    /* setup.py defines SOURCE as the beginning of this file's SHA-256. */
+    if (module && PyModule_AddStringConstant(module, "SOURCE", SOURCE) < 0) Py_CLEAR(module);
+    return module;
+}
