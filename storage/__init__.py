@@ -4,8 +4,8 @@ Where to find what:
 
 * ``ledger``: opens a ledger, commits a block in one batch, and reads blocks, receipts and trails. Read this first.
 * ``database``: the areas of LevelDB. ``blocks`` and ``state`` read and write them.
-* ``state_hashes``: computes and caches the hashes of the state. ``trail``: the pages that prove a patient's trail.
-* ``snapshot``, ``history``: send and receive the state in parts, and then the older blocks.
+* ``compiled.c``: the hot loops of the state and its trees, again in C.
+* ``snapshot``: sends and receives the state in parts, and then the older blocks.
 * ``integrity``: verifies all of a ledger.
 * ``vote_log``, ``accepted_log``: the votes and the calls that a node must not forget. ``files``: where all files are.
 * ``sqlite``: opens the files in which a node keeps data that is not on the ledger.

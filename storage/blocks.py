@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from mmap import MAP_PRIVATE, mmap
 from threading import Lock
-from types import MappingProxyType
 from typing import Any, TypeVar
 
 import msgspec
@@ -343,21 +342,21 @@ class Indexes:
         ids: Sequence[bytes],
         seen: Mapping[int, Sequence[bytes]],
         expired: Sequence[tuple[int, int]],
-        trail: Sequence[tuple[bytes, int]],
-        marks: Mapping[tuple[bytes, int], bytes] = MappingProxyType({}),
+        trail: Mapping[tuple[bytes, int], bytes],
     ) -> None:
-        """Add a block's entries to the batch that commits it."""
+        """Add a block's entries to the batch that commits it. ``trail`` has the marks by subject and index."""
         put, place = batch.put, height.to_bytes(8, "big")
-        for index, tx_id in enumerate(ids):
-            put(TX_INDEX + tx_id, place + index.to_bytes(4, "big"))
+        places = [place + index.to_bytes(4, "big") for index in range(len(ids))]
+        for tx_id, its_place in zip(ids, places, strict=True):
+            put(TX_INDEX + tx_id, its_place)
         for minute, minute_ids in seen.items():
             put(SEEN + minute.to_bytes(8, "big") + place, b"".join(minute_ids))
             if self._expiries is not None:
                 self._expiries.add(minute_ids, minute)
         for minute, seen_height in expired:
             batch.delete(SEEN + minute.to_bytes(8, "big") + seen_height.to_bytes(8, "big"))
-        for entry in trail:
-            put(TRAIL + entry[0] + place + entry[1].to_bytes(4, "big"), marks.get(entry, b""))
+        for (subject, index), mark in trail.items():
+            put(TRAIL + subject + places[index], mark)
 
     def unstage(
         self, batch: Any, height: int, expiries: Sequence[tuple[bytes, int]], trail: Sequence[tuple[bytes, int]]

@@ -99,12 +99,8 @@ class Executed(Protocol):
         """The lists of ids to delete."""
 
     @property
-    def trail(self) -> tuple[tuple[bytes, int], ...]:
-        """Subjects with the outcomes that concern them."""
-
-    @property
-    def marks(self) -> Mapping[tuple[bytes, int], bytes]:
-        """The values of the trail's entries."""
+    def trail(self) -> Mapping[tuple[bytes, int], bytes]:
+        """The marks of trails, by subject and index of an outcome that concerns it."""
 
     @property
     def validators(self) -> ValidatorSet:
@@ -329,7 +325,6 @@ def _replay_block(blocks: Blocks, genesis: Genesis, replay: Ledger, execute: Exe
             expired=executed.expired,
             trail=executed.trail,
             validators=executed.validators,
-            marks=executed.marks,
         ),
         sync=False,
     )

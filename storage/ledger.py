@@ -7,9 +7,8 @@ are checked before they are used (``storage.state``). ``storage.integrity`` chec
 """
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import lru_cache
-from hashlib import sha256
 from itertools import islice
 from pathlib import Path
 from threading import Lock
@@ -78,7 +77,7 @@ from storage.schema.trail import (
 from storage.schema.transaction import decode_transaction
 from storage.state import KeptHashes, PreparedState, State
 
-# --- JOIN ledger ------------------------------------------------------------------------------------------------------
+# --- The ledger -------------------------------------------------------------------------------------------------------
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,9 +106,8 @@ class Commit:
     """A certified block and everything that the ledger stores with it.
 
     ``ids`` are the ids of its transactions, in order. ``seen`` contains for each expiry minute the sorted ids that
-    expire then. ``expired`` names the lists to delete, by (minute, height), oldest first. ``trail`` contains (subject,
-    index of an outcome that concerns it). ``validators`` decide the next height. ``marks`` are the values of the
-    trail's entries (``storage.blocks``).
+    expire then. ``expired`` names the lists to delete, by (minute, height), oldest first. ``trail`` has the marks
+    (``storage.blocks``) by subject and index of an outcome that concerns it. ``validators`` decide the next height.
     """
 
     block: Block
@@ -117,9 +115,8 @@ class Commit:
     state: PreparedState
     seen: Mapping[int, tuple[bytes, ...]]
     expired: tuple[tuple[int, int], ...]
-    trail: tuple[tuple[bytes, int], ...]
+    trail: Mapping[tuple[bytes, int], bytes]
     validators: ValidatorSet
-    marks: Mapping[tuple[bytes, int], bytes] = field(default_factory=dict)
 
 
 class Ledger:
@@ -187,7 +184,7 @@ class Ledger:
         self._check(commit, head)
         batch = self.database.batch(sync=sync)
         stage_block(batch, header, block.result, block.envelopes, block.outcomes, block.certificate)
-        self._indexes.stage(batch, header.height, commit.ids, commit.seen, commit.expired, commit.trail, commit.marks)
+        self._indexes.stage(batch, header.height, commit.ids, commit.seen, commit.expired, commit.trail)
         self.state.stage(commit.state, batch)
         link = self._link(commit)
         if link is not None:
@@ -647,8 +644,8 @@ def open_state(database: Database, genesis: Genesis, head: Head) -> State:
     return state
 
 
-# --- JOIN trail -------------------------------------------------------------------------------------------------------
-# Builds the pages that prove a patient's trail, from the newest outcome backwards (docs/spec/trail.md).
+# --- The pages that prove a patient's trail ---------------------------------------------------------------------------
+# They go from the newest outcome backwards (docs/spec/trail.md).
 #
 # The index keeps a mark beside each counted outcome: the head before it. So a page reads only its own outcomes. Blocks
 # that a node fetched below its snapshot have no marks. They are computed once, when the history is long enough.

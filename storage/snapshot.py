@@ -2,6 +2,7 @@
 
 The *foundation* is certified. It contains the header, the result, the history below, and the hash of every part under
 the state's root. Each part is verified by its hash. Each list of seen ids is verified by the state.
+The blocks below the snapshot are added later.
 """
 
 import shutil
@@ -54,8 +55,6 @@ from storage.schema.declaring import SEEN_LIST_COUNT, seen_digest, seen_key
 from storage.schema.epochs import EpochError, Epochs, load_epochs
 from storage.schema.genesis import Genesis
 from storage.schema.transaction import ENVELOPE_BYTES_MAX, Transaction, decode_transaction
-
-# --- JOIN snapshot ----------------------------------------------------------------------------------------------------
 
 PARTS_MAX = 4096
 VALUE_BYTES_MAX = 1 << 20
@@ -387,15 +386,13 @@ def _check_part(part: int, entries: Iterable[tuple[bytes, bytes]], foundation: F
         raise SnapshotError("a part is not what the certificate covers")
 
 
-# --- JOIN history -----------------------------------------------------------------------------------------------------
-# The blocks below a snapshot: verifies them, adds them to the ledger, and prunes them.
-#
+# --- Adding and pruning the blocks below a snapshot -------------------------------------------------------------------
 # A header names its parent and the parent's result. So a node that has a certified block can verify the block below
 # without executing it: header and result by their digests, transactions and outcomes by their roots. The signatures of
 # the transactions need no check, because a quorum has checked them.
 #
-# Adding or pruning a block is one batch that also updates the height of the lowest block. So a concurrent reader finds a
-# complete block, or learns that it is not stored.
+# Adding or pruning a block is one batch that also updates the height of the lowest block. So a concurrent reader finds
+# a complete block, or learns that it is not stored.
 
 PAST_BLOCK_BYTES_MAX = 7 << 20
 
@@ -469,7 +466,7 @@ def add_below(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Sequenc
     assert height == ledger.history_from - 1, "history grows downwards, block by block"
     batch = ledger.database.batch(sync=False)
     stage_block(batch, block.header, block.result, block.envelopes, block.outcomes, block.certificate)
-    Indexes(ledger.database).stage(batch, height, ids, {}, (), trail)
+    Indexes(ledger.database).stage(batch, height, ids, {}, (), dict.fromkeys(trail, b""))
     ledger.begin_at(height, batch)
 
 

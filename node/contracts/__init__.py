@@ -3,5 +3,5 @@
 * The rules of each subject: ``consent``, ``access``, ``emergency``, ``treatment``, ``record``, ``people``, ``study``,
   ``product``, ``members``, ``own_log``. ``rule`` declares a rule, and ``registry`` collects them.
 * What several subjects look up: ``entries``, ``signers``, ``record_state``, ``protocol``.
-* The decision about a read: ``permits`` finds the consents, and ``policy`` decides.
+* The decision about a read: ``access`` finds the consents, and ``policy`` decides.
 """

@@ -71,16 +71,14 @@ class Overlay:
 
     Attributes:
         get: returns the current value of a key, including the block's writes, or None.
+        apply: writes values by key, None to remove.
     """
 
     def __init__(self, state: StateReader) -> None:
         """Start without writes."""
         self._writes = Layer(state.get)
         self.get = self._writes.__getitem__
-
-    def apply(self, writes: Mapping[bytes, bytes | None]) -> None:
-        """Write values by key, None to remove."""
-        self._writes.update(writes)
+        self.apply: Callable[[Mapping[bytes, bytes | None]], None] = self._writes.update
 
     def writes(self) -> Writes:
         """Return all writes of the block."""

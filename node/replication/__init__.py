@@ -3,10 +3,10 @@
 A transaction passes these files in order:
 
 * ``intake``: accepts it, and passes it on to the primary.
-* ``in_flight``: drafts, checks and executes its block. ``driver`` runs the engine that agrees on the block.
+* ``driver``: drafts, checks and executes its block, and runs the engine that agrees on the block.
 * ``chain``: commits the block.
 
-A node that is behind uses ``catch_up`` for new blocks, ``snapshot`` for the state, and ``history`` for old blocks.
+A node that is behind uses ``catch_up`` for new blocks, and ``snapshot`` for the state and old blocks.
 Observers get all their blocks through ``catch_up``.
 ``wire`` has their messages. ``own_calls`` and ``peer_info`` are tasks that run beside agreement.
 """

@@ -196,7 +196,6 @@ class Chain:
             expired=execution.expired,
             trail=execution.trail,
             validators=execution.validators,
-            marks=execution.marks,
         )
         with self._metrics.commit_seconds.time():
             self.ledger.commit(commit)

@@ -1,4 +1,7 @@
-"""Transfers the state in parts to a node that is far behind (docs/spec/snapshot.md)."""
+"""Lets a node begin with a snapshot: transfers the state in parts, then the blocks below it (docs/spec/snapshot.md).
+
+Pruning moves the lowest stored block the other way. A node fetches single old blocks for readers in both cases.
+"""
 
 import logging
 import shutil
@@ -57,8 +60,6 @@ from storage.snapshot import (
     check_past_block,
     drop_lowest,
 )
-
-# --- JOIN snapshot ----------------------------------------------------------------------------------------------------
 
 T = TypeVar("T")
 log = logging.getLogger("caretrace.snapshot")
@@ -441,10 +442,7 @@ class StateFetch:
             log.info("the state: %d of %d parts", here, of)
 
 
-# --- JOIN history -----------------------------------------------------------------------------------------------------
-# Manages old blocks: fetches those below a snapshot, fetches single ones for readers, and prunes them.
-#
-# ``node.replication.snapshot`` serves these blocks to other members.
+# --- Fetching the blocks below a snapshot -----------------------------------------------------------------------------
 
 history_log = logging.getLogger("caretrace.history")
 

@@ -6,7 +6,15 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from node.contracts.entries import MEMBER_KEYS, MEMBERS, PREDECESSORS, ConsentEntry, Practitioner, RecordEntry
+from node.contracts.entries import (
+    MEMBER_KEYS,
+    MEMBERS,
+    PREDECESSORS,
+    ConsentEntry,
+    Practitioner,
+    ProposalEntry,
+    RecordEntry,
+)
 from node.contracts.members import EvidenceEntry
 from node.contracts.policy import show_day
 from node.keys.did import encode_did
@@ -144,7 +152,7 @@ def _fields(struct: msgspec.Struct) -> dict[str, Any]:
 LIST_LENGTH_MAX = 1000
 PAGE_LENGTH_MAX = 100
 PLACES_READ_MAX = 1000
-T = TypeVar("T", Practitioner, RecordEntry, ConsentEntry, EvidenceEntry)
+T = TypeVar("T", Practitioner, RecordEntry, ConsentEntry, EvidenceEntry, ProposalEntry)
 
 Keep = Callable[[bytes], bool] | None
 """Tells by its id whether a list shows an entry. None shows all."""

@@ -160,8 +160,8 @@ def _above(level: bytes | bytearray) -> bytes:
 class PreparedTree:
     """The tree after a set of writes. Nothing is changed until ``apply``, so it can be dropped.
 
-    ``subtrees`` has the changed buckets and nodes at the depth of genesis and below, by path. ``levels`` has the changed
-    hashes of each level from the depth of genesis upwards, by ascending index.
+    ``subtrees`` has the changed buckets and nodes at the depth of genesis and below, by path. ``levels`` has the
+    changed hashes of each level from the depth of genesis upwards, by ascending index.
     """
 
     base: bytes

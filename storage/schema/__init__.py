@@ -1,10 +1,10 @@
 """Values and their exact encoding, without I/O; every other package may import this one.
 
 * The calls and events of each subject: ``consent``, ``access``, ``emergency``, ``treatment``, ``record``, ``people``,
-  ``study``, ``product``, ``members``, ``own_log``. ``transaction`` collects the calls, and ``events`` the events.
-* What they are made of: ``codec``, ``declaring``, ``state_table``, ``signatures``, ``codes``, ``things``, ``gs1``,
-  ``barcodes``. The texts of refusals are in ``refusals``.
+  ``study``, ``product``, ``members``, ``own_log``. ``transaction`` collects the calls, and ``block`` the events.
+* What they are made of: ``codec``, ``declaring``, ``signatures``, ``codes``, ``things``, ``gs1``, ``barcodes``.
+  The texts of refusals are in ``refusals``.
 * The chain: ``genesis``, ``block``, ``epochs``, ``protocol``.
-* Files that anyone can verify: ``receipt``, ``state_receipt``, ``trail``, ``erasure_certificate``, ``invite``, and the
-  proof of a pack in ``product_state``.
+* Files that anyone can verify: ``receipt``, ``trail``, ``erasure_certificate``, ``invite``, and the proof of a pack
+  in ``product_state``.
 """

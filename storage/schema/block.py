@@ -1,4 +1,4 @@
-"""Blocks and the votes on them: validators, header, outcomes, certificate and evidence (docs/spec/block.md)."""
+"""Blocks and the votes on them: events, validators, header, outcomes, certificate and evidence (docs/spec/block.md)."""
 
 import struct
 from collections.abc import Iterator, Sequence
@@ -21,18 +21,10 @@ from storage.schema.access import (
     ReadsServed,
 )
 from storage.schema.codec import Bytes32, Bytes64, Form, MemberName, Uint, Value, encode, tagged_digest
-from storage.schema.consent import (
-    ConsentEvent,
-)
+from storage.schema.consent import ConsentEvent
 from storage.schema.declaring import EventBase
-from storage.schema.emergency import (
-    EmergencyEvent,
-)
-from storage.schema.members import (
-    Evidence,
-    MemberEvent,
-    SignedVote,
-)
+from storage.schema.emergency import EmergencyEvent
+from storage.schema.members import Evidence, MemberEvent, SignedVote
 from storage.schema.own_log import LogSealed
 from storage.schema.people import PeopleEvent
 from storage.schema.product import ProductEvent
@@ -42,11 +34,10 @@ from storage.schema.study import StudyEvent
 from storage.schema.transaction import ENVELOPE_BYTES_MAX
 from storage.schema.treatment import TreatmentEvent
 
-# --- JOIN events ------------------------------------------------------------------------------------------------------
-# The events in the outcomes of transactions. Trails consist of these events.
-#
-# Each kind of event has a closed form: an array whose first element names the kind. Identifiers have 32 raw bytes, and a
-# DID is written as its inception key. No event says which provision decided, because only the patient may see that.
+# --- The events in outcomes -------------------------------------------------------------------------------------------
+# Trails consist of these events. Each kind has a closed form: an array whose first element names the kind. Identifiers
+# have 32 raw bytes, and a DID is written as its inception key. No event says which provision decided, because only the
+# patient may see that.
 
 Detail = Annotated[str, msgspec.Meta(max_length=256)]
 Word = Annotated[str, msgspec.Meta(pattern=r"\A[A-Za-z0-9][A-Za-z0-9:_-]{0,63}\Z")]
@@ -97,8 +88,6 @@ Event = (
 )
 """Every event. A new one joins the union in the file of its subject."""
 
-
-# --- JOIN block -------------------------------------------------------------------------------------------------------
 
 # --- Validators -------------------------------------------------------------------------------------------------------
 

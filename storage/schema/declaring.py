@@ -1,4 +1,7 @@
-"""How calls and events are declared: a call by ``@method`` on its arguments, an event by its class attributes."""
+"""How each subject declares its part of the ledger: calls, events, and tables of the state.
+
+A call is declared by ``@method`` on its arguments, an event by its class attributes, and a table by ``Table``.
+"""
 
 from collections.abc import Callable, Iterable, Mapping
 from hashlib import sha256
@@ -13,7 +16,7 @@ from storage.schema.codec import Form, Value, encode
 if IS_COMPILED:
     from storage import compiled
 
-# --- JOIN declaring ---------------------------------------------------------------------------------------------------
+# --- Calls and events -------------------------------------------------------------------------------------------------
 
 ARGUMENTS_BYTES_MAX = 12 * 1024
 Arguments = TypeVar("Arguments", bound=Value)
@@ -97,11 +100,9 @@ class EventBase(Value, frozen=True):
     actors: ClassVar[tuple[str, ...]] = ()
 
 
-# --- JOIN state_table -------------------------------------------------------------------------------------------------
-# Tables of the state. Each table declares the keys of its entries, and the form of their values.
-#
-# ``MEMBERS = Table(Key("member").by_name("name"), MemberEntry, "A member")`` declares the entries ``member/<name>``. Then
-# ``MEMBERS.get(state, name)`` reads one, and ``MEMBERS.put(entry, name)`` returns the write that stores it.
+# --- Tables of the state ----------------------------------------------------------------------------------------------
+# ``MEMBERS = Table(Key("member").by_name("name"), MemberEntry, "A member")`` declares the entries ``member/<name>``.
+# ``MEMBERS.get(state, name)`` then reads one, and ``MEMBERS.put(entry, name)`` returns the write that stores it.
 
 V = TypeVar("V")
 Default = TypeVar("Default")
@@ -200,7 +201,7 @@ class _Decoded(dict[bytes, V]):
         return decoded
 
 
-def _getter(word: bytes, decoded: Mapping[bytes, Any], default: Any, /) -> Callable[..., Any]:
+def _getter(word: bytes, decoded: Mapping[bytes, Any], default: Any, /) -> Any:
     """Return the function that reads the entries of a table."""
 
     def get(state: StateReader, *parts: Any) -> Any:

@@ -1,8 +1,8 @@
-"""The receipt: a small file that proves a transaction and its outcome to anyone, without a node or a network.
+"""Receipts: small files that prove a transaction with its outcome, or an entry of the state, without a node.
 
 The verifier trusts only the genesis file. Genesis names the first validators, and the chain of epochs the later ones. A
 quorum of them has signed the header and the result. The header covers the transaction, and the result covers the
-outcome (docs/spec/receipt.md).
+outcome and the state (docs/spec/receipt.md).
 """
 
 from hashlib import sha256
@@ -31,7 +31,7 @@ from storage.schema.protocol import NEWEST
 from storage.schema.signatures import SignatureError
 from storage.schema.transaction import ENVELOPE_BYTES_MAX, Transaction, decode_transaction
 
-# --- JOIN receipt -----------------------------------------------------------------------------------------------------
+# --- The receipt of a transaction -------------------------------------------------------------------------------------
 
 RECEIPT_VERSION = 0
 RECEIPT_BYTES_MAX = 64 * 1024
@@ -136,10 +136,7 @@ def _check_certificate(receipt: Receipt, chain_id: bytes, validators: ValidatorS
     verify_certificate(receipt.certificate, VoteType.COMMIT, chain_id, validators)
 
 
-# --- JOIN state_receipt -----------------------------------------------------------------------------------------------
-# The state receipt: a small file that proves the value of a key on the ledger, or that the key has none.
-
-# --- The proof --------------------------------------------------------------------------------------------------------
+# --- The proof of an entry of the state -------------------------------------------------------------------------------
 # The proof contains all entries of the key's bucket, so it can prove absence too. It also contains the groups of 16
 # siblings from the bucket to the root. It has about 2 KiB at depth 4, and 64 bytes more for each entry of the bucket
 # (docs/spec/state.md).
@@ -206,7 +203,7 @@ def _reached_root(proof: StateProof, key_hash: bytes) -> bytes:
     return current
 
 
-# --- The file ---------------------------------------------------------------------------------------------------------
+# --- The receipt of an entry of the state -----------------------------------------------------------------------------
 # A receipt proves the state after one block, not later changes (docs/spec/receipt.md).
 
 

@@ -96,8 +96,8 @@ class Transaction(msgspec.Struct, frozen=True, gc=False, kw_only=True):
             SignatureError: one of them is invalid.
         """
         preimage = signing_preimage(self.body_bytes)
-        for public_key, signature in zip(self.body.signers, self.signatures, strict=True):
-            verify_signature(public_key, preimage, signature)
+        for place, public_key in enumerate(self.body.signers):
+            verify_signature(public_key, preimage, self.signatures[place])
 
 
 def calls_of(transactions: Iterable[Transaction], *kinds: type[Value]) -> list[Transaction]:

@@ -11,7 +11,8 @@ from statistics import mode
 import pytest
 
 from storage.merkle import list_tree
-from storage.merkle.state_tree import NODE_BYTES, PreparedTree, StateTree
+from storage.merkle.state_tree import NODE_BYTES, PreparedTree, StateTree, entry_leaves
+from storage.schema.declaring import _getter, _make_key
 from storage.state import SubtreeFile
 from tests.support.source_tree import ROOT
 
@@ -43,15 +44,14 @@ class Stored:
 
     def __init__(self, depth: int, splits: bool) -> None:
         self.contents: dict[int, bytes] = {}
-        self.tree = StateTree(depth, lambda index: self.load(16**depth + index), self.load if splits else None)
+        self.tree = StateTree(depth, self.load, splits=splits)
 
-    def load(self, path: int, expected: bytes = b"") -> bytes:
+    def load(self, path: int, expected: bytes) -> bytes:
         return b"" if expected == list_tree.EMPTY_ROOT else self.contents.get(path, b"")
 
     def apply(self, prepared: PreparedTree) -> None:
         self.tree.apply(prepared)
-        self.contents |= {self.tree.bucket_count + index: content for index, content in prepared.buckets.items()}
-        self.contents |= {path: content for path, (_, content) in prepared.below.items()}
+        self.contents |= {path: content for path, (_, content) in prepared.subtrees.items()}
 
 
 def test_the_compiled_part_is_in_use() -> None:
@@ -84,16 +84,19 @@ def test_hashes_and_roots_of_lists_are_the_same() -> None:
 
 
 @pytest.mark.seeds(24)
-def test_each_block_changes_the_same_buckets_nodes_and_families(seed: int) -> None:
+def test_each_block_changes_the_same_buckets_nodes_and_levels(seed: int) -> None:
     random = Random(seed)
-    stored, keys = Stored(depth=1 + seed % 4, splits=seed % 3 > 0), close_keys(random)
+    stored, reference = (Stored(depth=1 + seed % 3, splits=seed % 4 > 0) for _ in range(2))
+    keys = close_keys(random)
     for _ in range(12):
         writes = random_writes(random, keys)
 
         prepared = stored.tree.prepare(writes)
 
-        assert prepared == in_python(stored.tree.prepare, writes)
+        assert prepared == in_python(reference.tree.prepare, writes)
         stored.apply(prepared)
+        in_python(reference.apply, prepared)
+        assert stored.tree.hashes() == reference.tree.hashes()
 
 
 @pytest.mark.seeds(6)
@@ -120,24 +123,60 @@ def test_damaged_subtrees_are_refused_or_give_another_root(seed: int) -> None:
         ({bytes(32): None}, None, 1),
         ({bytes(32): None}, bytes(NODE_BYTES), 1),  # Each child is a node again, without end.
         ({bytes(32): None}, b"", 7),
+        ({bytes(32): None}, b"", 2),
     ],
 )
 def test_a_wrong_length_or_type_is_refused(leaves: dict, content: bytes | None, depth: int) -> None:
     with pytest.raises(ValueError, match=r"hashes|neither|deeper|depth"):
-        compiled.changed_subtrees(leaves, depth, lambda _: content, lambda *_: content, None, None, {})
+        compiled.changed_subtrees(leaves, depth, bytearray(512), lambda *_: content, True, None, None, {})
 
 
-@pytest.mark.parametrize("hashes", [{-1: bytes(32)}, {16: bytes(32)}, {1 << 70: bytes(32)}, {0: b""}, {"0": bytes(32)}])
-def test_a_hash_that_does_not_fit_into_its_level_is_refused(hashes: dict) -> None:
-    with pytest.raises(ValueError, match="does not fit"):
-        compiled.changed_level(bytearray(1000), hashes)
+@pytest.mark.parametrize("function", ["changed_parents", "set_hashes"])
+@pytest.mark.parametrize("indexes", [[-1], [16], [1 << 70], ["0"], [3, 2]])
+def test_an_index_outside_its_level_or_out_of_order_is_refused(function: str, indexes: list) -> None:
+    for hashes in (dict.fromkeys(indexes, bytes(32)), {0: b"short"}):
+        with pytest.raises(ValueError, match="does not fit"):
+            getattr(compiled, function)(bytearray(1000), hashes)
+
+
+def test_the_leaves_of_writes_are_the_same_and_keep_their_order() -> None:
+    random = Random(0)
+    writes = {random.randbytes(size): random.choice([None, b"", random.randbytes(9 * size)]) for size in range(200)}
+
+    assert list(entry_leaves(writes).items()) == list(in_python(entry_leaves, writes).items())
+    for wrong in ({"key": b""}, {b"key": "value"}):
+        with pytest.raises(ValueError, match="must be bytes"):
+            entry_leaves(wrong)
+
+
+@pytest.mark.parametrize("parts", [(), (bytes(32),), (b"a" * 32, "nörth"), (0, 2**64 - 1, True), (b"", "")])
+def test_keys_and_entries_of_tables_are_the_same(parts: tuple) -> None:
+    key = _make_key(b"word/", parts)
+
+    assert compiled.make_key(b"word/", parts) == key
+    for make_getter in (compiled.getter, _getter):
+        get = make_getter(b"word/", {b"value": "decoded"}, "default")
+        assert (get({key: b"value"}, *parts), get({}, *parts)) == ("decoded", "default")
+
+
+@pytest.mark.parametrize(
+    ("part", "error"),
+    [(None, TypeError), (-1, OverflowError), (2**64, OverflowError), ("\ud800", UnicodeEncodeError), (b"", KeyError)],
+)
+def test_a_wrong_part_or_value_raises_the_same_error(part: object, error: type[Exception]) -> None:
+    for make_getter in (compiled.getter, _getter):
+        with pytest.raises(error):
+            make_getter(b"word/", {}, None)({b"word/": b"cannot be decoded"}, part)
 
 
 def test_an_error_of_the_database_reaches_the_caller() -> None:
     def fail(*_: object) -> bytes:
         raise OSError("the disk")
 
-    for tree in (StateTree(1, fail), StateTree(1, lambda _: bytes(NODE_BYTES), fail)):
+    for tree in (
+        StateTree(1, fail),
+        StateTree(1, lambda path, _: fail() if path > 16 else bytes(NODE_BYTES), splits=True),
+    ):
         with pytest.raises(OSError, match="the disk"):
             tree.prepare({bytes(32): bytes(32)})
 
@@ -148,6 +187,7 @@ def test_the_cache_of_subtrees_stores_and_finds_the_same(
 ) -> None:
     monkeypatch.setattr("storage.state.memory_bytes_max", lambda: 8000)
     random, ours, reference, known = Random(seed), SubtreeFile(tmp_path), SubtreeFile(tmp_path), []
+    find = ours.finder(lambda *_: None)
     paths = [random.getrandbits(bits) for bits in (20, 24, 64, 65, 256) * 4]
     for _ in range(10):
         sizes = {path: random.choice([0, 64, 256, 320, NODE_BYTES, 1024]) for path in random.sample(paths, 8)}
@@ -157,9 +197,8 @@ def test_the_cache_of_subtrees_stores_and_finds_the_same(
         ours.put_all(subtrees)
         in_python(reference.put_all, subtrees)
 
-        found = [ours.get(*each) for each in known]
-        assert found == [in_python(ours.get, *each) for each in known]
-        assert found == [in_python(reference.get, *each) for each in known]
+        found = [find(*each) for each in known]
+        assert found == [ours.get(*each) for each in known] == [reference.get(*each) for each in known]
 
 
 @pytest.mark.parametrize(
@@ -167,7 +206,8 @@ def test_the_cache_of_subtrees_stores_and_finds_the_same(
 )
 def test_a_record_that_exceeds_its_space_is_neither_read_nor_written(start: int, size: int, length: int) -> None:
     memory = bytearray(36) + length.to_bytes(2, "little") + bytes(90)
-    cache, subtrees = (memory, array("I", [start]), bytes([size])), {0: (bytes(32), bytes(91))}
+    cache, subtrees = (memory, array("I", [start]), bytearray([size])), {0: (bytes(32), bytes(91))}
 
-    assert compiled.find_record(cache, 0, bytes(32)) is None
-    assert compiled.overwrite_records(cache, subtrees) == subtrees
+    assert compiled.finder(cache, lambda *_: None)(0, bytes(32)) is None
+    assert compiled.store_records(cache, subtrees, 1) == (subtrees, 1)
+    assert compiled.store_records(cache, subtrees, 2**64 - 1)[0] == subtrees

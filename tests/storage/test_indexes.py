@@ -33,7 +33,8 @@ def stage(
     trail: Sequence[tuple[bytes, int]] = (),
 ) -> None:
     batch = database.batch()
-    indexes.stage(batch, height, ids, seen or {}, expired, trail)
+    ids = ids or [bytes(32)] * max((index + 1 for _, index in trail), default=0)
+    indexes.stage(batch, height, ids, seen or {}, expired, dict.fromkeys(trail, b""))
     database.write(batch)
     indexes.apply(seen or {}, expired)
 
@@ -136,7 +137,7 @@ def test_an_id_is_found_by_the_beginning_of_its_written_form(database: Database)
     indexes = Indexes(database)
     ids = sorted(digest(number) for number in range(300))
     stage(database, indexes, 1, ids=ids, trail=[(raw, 0) for raw in ids])
-    stage(database, indexes, 2, trail=[(raw, 0) for raw in ids])
+    stage(database, indexes, 2, ids=ids, trail=[(raw, 0) for raw in ids])
 
     for raw in ids[::37]:
         written, digits = raw.hex(), typed_id("c", raw).removeprefix("c-")

@@ -131,15 +131,15 @@ def test_roots_and_proofs_are_those_of_the_vectors(database: Database) -> None:
 def test_the_17th_entry_splits_a_bucket_as_deep_as_needed_and_its_removal_merges_it(depth: int) -> None:
     leaves = {bytes(31) + bytes([number]): entry_leaf(b"key", bytes([number])) for number in range(17)}
     below: dict = {}
-    tree = StateTree(depth, lambda _: top[1], lambda path, _: below.get(path, (b"", b""))[1])
+    tree = StateTree(depth, lambda path, _: below.get(path, (b"", b""))[1], splits=True)
     last = leaves.popitem()
-    top = split(16**depth, make_bucket(leaves), below)
+    top = below[16**depth] = split(16**depth, make_bucket(leaves), below)
     tree.restore([(0, top[0])])
     with_16 = tree.root
 
     grown = tree.prepare(dict([last]))
     tree.apply(grown)
-    top, below = (grown.hashes[0], grown.buckets[0]), dict(grown.below)
+    below = grown.subtrees
 
     assert max(below) == 16**63 + 1
     assert tree.prepare({last[0]: None}).root == with_16 != grown.root
@@ -279,7 +279,7 @@ def test_subtrees_fill_the_memory_and_then_the_file_and_may_grow_from_one_into_t
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("storage.state.memory_bytes_max", lambda: 3000)
-    file, random, file_sizes, old = SubtreeFile(tmp_path), Random(0), [], bytes([1]) * 32
+    file, random, has_file, old = SubtreeFile(tmp_path), Random(0), [], bytes([1]) * 32
     for size in (64, 256, 513, 128, 1024):
         subtrees = {path: (random.randbytes(32), random.randbytes(size)) for path in range(0x100, 0x108)}
 
@@ -288,8 +288,8 @@ def test_subtrees_fill_the_memory_and_then_the_file_and_may_grow_from_one_into_t
         assert {path: (value, file.get(path, value)) for path, (value, _) in subtrees.items()} == subtrees
         assert file.get(0x100, old) is None
         old = subtrees[0x100][0]
-        file_sizes.append(os.fstat(file._file).st_size)
-    assert [size > 0 for size in file_sizes] == [False, False, True, True, True]
+        has_file.append(file._file >= 0)
+    assert has_file == [False, False, True, True, True]
 
 
 @pytest.mark.parametrize(

@@ -5,7 +5,7 @@ height hands over to a second epoch, in which north votes with another node key.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from hashlib import sha256
 
 from msgspec.structs import replace
@@ -95,9 +95,8 @@ class Executed:
     prepared: PreparedState
     seen: dict[int, tuple[bytes, ...]]
     expired: tuple[tuple[int, int], ...]
-    trail: tuple[tuple[bytes, int], ...]
+    trail: dict[tuple[bytes, int], bytes]
     validators: ValidatorSet
-    marks: dict[tuple[bytes, int], bytes] = field(default_factory=dict)
 
 
 def trail_of(transactions: Sequence[Transaction], _: Sequence[object]) -> list[tuple[bytes, int]]:
@@ -123,7 +122,7 @@ def execute(
         prepared=prepared,
         seen={minute: tuple(sorted(ids)) for minute, ids in minutes.items()},
         expired=indexes.expired_seen(header.time_ms // 60_000, 4),
-        trail=tuple(trail_of(transactions, outcomes)),
+        trail=dict.fromkeys(trail_of(transactions, outcomes), b""),
         validators=validators,
     )
 

@@ -49,7 +49,6 @@ class KeptLedger:
                 expired=execution.expired,
                 trail=execution.trail,
                 validators=execution.validators,
-                marks=execution.marks,
             )
         )
         return execution

@@ -104,7 +104,7 @@ def test_a_refusal_that_concerns_nobody_else_concerns_its_first_signer() -> None
 
     execution = story.ledger.append([unknown], story.time_ms + 1)
 
-    assert execution.trail == ((story.pia.key, 0),)
+    assert list(execution.trail) == [(story.pia.key, 0)]
 
 
 def test_seen_ids_stand_as_one_digest_for_each_minute_of_expiry() -> None:

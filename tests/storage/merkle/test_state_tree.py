@@ -34,12 +34,12 @@ class Stored:
 
     def __init__(self, depth: int) -> None:
         self.buckets: dict[int, Bucket] = {}
-        self.tree = StateTree(depth, lambda index: self.buckets.get(index, b""))
+        self.tree = StateTree(depth, lambda path, _: self.buckets.get(path - 16**depth, b""))
 
     def write(self, changes: dict[bytes, bytes | None]) -> bytes:
         prepared = self.tree.prepare(changes)
         self.tree.apply(prepared)
-        self.buckets.update(prepared.buckets)
+        self.buckets |= {path - self.tree.bucket_count: bucket for path, (_, bucket) in prepared.subtrees.items()}
         return prepared.root
 
 
@@ -54,7 +54,7 @@ def root_by_definition(entries: dict[bytes, bytes], depth: int, prefix: str = ""
 
 @pytest.mark.parametrize("depth", range(1, 6))
 def test_the_root_of_an_empty_state_is_that_of_the_vectors(depth: int) -> None:
-    assert StateTree(depth, lambda _: b"").root.hex() == VECTORS["empty_roots"][depth - 1]
+    assert StateTree(depth).root.hex() == VECTORS["empty_roots"][depth - 1]
 
 
 @pytest.mark.parametrize("state", VECTORS["states"], ids=lambda s: f"depth {s['depth']}, {len(s['entries'])} entries")
@@ -98,7 +98,7 @@ def test_after_each_set_of_writes_the_root_is_that_of_a_dictionary_with_the_same
 
         assert stored.write(block) == stored.tree.root == root_by_definition(model, depth)
 
-    rebuilt = StateTree(depth, lambda _: b"")
+    rebuilt = StateTree(depth)
     rebuilt.fill(stored.buckets.items())
     assert rebuilt.root == stored.tree.root
 
@@ -151,4 +151,4 @@ def test_a_bucket_is_hashed_as_a_list_however_many_keys_meet_in_it(count: int) -
 @pytest.mark.parametrize("depth", [0, 6])
 def test_a_depth_that_genesis_does_not_allow_is_our_bug(depth: int) -> None:
     with pytest.raises(AssertionError):
-        StateTree(depth, lambda _: b"")
+        StateTree(depth)

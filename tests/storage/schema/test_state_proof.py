@@ -19,7 +19,7 @@ states = st.dictionaries(st.binary(max_size=4), st.binary(max_size=4), max_size=
 
 def prove(state: dict[bytes, bytes], key: bytes, depth: int = 1) -> tuple[StateProof, bytes]:
     entries = sorted((sha256(key).digest(), sha256(value).digest()) for key, value in state.items())
-    tree = StateTree(depth, lambda _: b"")
+    tree = StateTree(depth)
     prepared = tree.prepare({key_hash: entry_leaf(key_hash, value_hash) for key_hash, value_hash in entries})
     tree.apply(prepared)
     index = bucket_index(sha256(key).digest(), depth)
