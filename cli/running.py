@@ -36,6 +36,7 @@ from node.config import (
 )
 from node.keys.keyfile import KeyFile, load_key_file
 from node.keys.private_file import write_private
+from storage.merkle.list_tree import IS_COMPILED
 from storage.schema.genesis import GENESIS_BYTES_MAX, load_file
 
 if TYPE_CHECKING:
@@ -91,6 +92,10 @@ def run_node(home: Home, passphrases: Passphrases, *, heals: bool = True) -> Ans
     check_membership(home, config, keys)
     retired = [load_key_file(path) for path in home.retired_key_files]
     (secrets, *older), _ = passphrases.open_together([keys, *retired], f"the node {config.name}")
+    if IS_COMPILED:
+        from storage import compiled
+
+        compiled.use_huge_pages()
     # Imported late, by name: it loads libp2p, which takes a second that no other command should spend.
     # Its two thousand modules make little garbage, and to look for it would take a tenth of that time.
     gc.disable()

@@ -4,6 +4,7 @@
 #define PY_SSIZE_T_CLEAN
 #include <Python.h>
 #include <dlfcn.h>
+#include <sys/mman.h>
 
 enum {
     HASH_BYTES = 32,
@@ -445,6 +446,44 @@ static PyObject *store_records(PyObject *Py_UNUSED(module), PyObject *arguments)
     return rest ? Py_BuildValue("NK", rest, end) : NULL;
 }
 
+/* ---- Memory for Python's objects ----
+ * A block creates and frees some megabytes of objects. Python returns each empty arena to the system at once, and gets
+ * small pages for the next one. Here arenas come in huge pages, and a few empty ones are kept. */
+
+enum { ARENA_BYTES = 1 << 20, HUGE_BYTES = 2 * ARENA_BYTES, SPARE_MAX = 8 };
+
+static PyObjectArenaAllocator usual; /* It uses mmap, so it can free our arenas too. */
+static void *spare[SPARE_MAX];
+static int spare_count;
+
+static void *new_arena(void *context, size_t size) {
+    if (size != ARENA_BYTES) return usual.alloc(context, size);
+    if (spare_count) return spare[--spare_count];
+    char *mapped = usual.alloc(context, 2 * HUGE_BYTES);
+    if (!mapped) return usual.alloc(context, size);
+    size_t before = -(uintptr_t)mapped % HUGE_BYTES;
+    if (before) munmap(mapped, before);
+    munmap(mapped + before + HUGE_BYTES, HUGE_BYTES - before);
+#ifdef MADV_HUGEPAGE
+    madvise(mapped + before, HUGE_BYTES, MADV_HUGEPAGE); /* If this fails, small pages work too. */
+#endif
+    spare[spare_count++] = mapped + before + ARENA_BYTES;
+    return mapped + before;
+}
+
+static void free_arena(void *context, void *arena, size_t size) {
+    if (size == ARENA_BYTES && spare_count < SPARE_MAX) spare[spare_count++] = arena;
+    else usual.free(context, arena, size);
+}
+
+static PyObject *use_huge_pages(PyObject *Py_UNUSED(module), PyObject *Py_UNUSED(nothing)) {
+    if (!usual.alloc) {
+        PyObject_GetArenaAllocator(&usual);
+        PyObject_SetArenaAllocator(&(PyObjectArenaAllocator){usual.ctx, new_arena, free_arena});
+    }
+    Py_RETURN_NONE;
+}
+
 /* ---- The module ---- */
 
 static int find_sha256(void) {
@@ -469,6 +508,7 @@ static PyMethodDef functions[] = {
     {"set_hashes", set_hashes, METH_VARARGS, NULL},
     {"finder", new_finder, METH_VARARGS, NULL},
     {"store_records", store_records, METH_VARARGS, NULL},
+    {"use_huge_pages", use_huge_pages, METH_NOARGS, NULL},
     {NULL, NULL, 0, NULL},
 };
 

@@ -632,8 +632,8 @@ FILE_NAME = "state.hashes"
 _COUNT_BYTES = 4
 _INDEX_BYTES = 4
 _ENTRY_BYTES = _INDEX_BYTES + HASH_BYTES
-# About twenty full blocks. Writing all hashes again takes as long as committing one.
-_APPENDED_BYTES_MIN = 1 << 20
+# About a hundred full blocks. Writing all hashes again takes as long as committing two.
+_APPENDED_BYTES_MIN = 4 << 20
 _MUST_BE_REPLACED = sys.maxsize
 
 

@@ -382,7 +382,7 @@ def _read_after_a_block(node: Node, place: NodePlace) -> Usage:
 # Benchmark figures mean nothing without a description of the machine.
 
 
-_VERIFICATIONS = 3000
+_VERIFICATIONS = 10_000  # A virtual machine's speed varies by a tenth from one fifth of a second to the next.
 
 
 @dataclass(frozen=True, slots=True)
