@@ -235,14 +235,14 @@ class State:
                 return values.young[key]
             if key in values.old:
                 value = values.old[key]
-                values.put_all({key: value})
+                values.put(key, value)
                 return value
         key_hash = digest(key)
         value = None if self._is_known_absent(key_hash) else self._read(key_hash)
         with self._lock:
             # A block may have changed this key since we read it. Do not cache the old value.
             if applied_count == self._applied_count:
-                values.put_all({key: value})
+                values.put(key, value)
         return value
 
     def _is_known_absent(self, key_hash: bytes) -> bool:
@@ -760,10 +760,18 @@ class _Values:
         self.young = Layer(find)
         self.old: dict[bytes, bytes | None] = {}
 
+    def put(self, key: bytes, value: bytes | None) -> None:
+        """Store a value, or None for a key without an entry."""
+        self.young[key] = value
+        self._count(len(key) + len(value or b""))
+
     def put_all(self, entries: Mapping[bytes, bytes | None]) -> None:
-        """Store values, or None for keys without an entry. A thread that reads ``young`` sees all of them or none."""
+        """Store several. A thread that reads ``young`` sees all of them or none."""
         self.young.update(entries)
-        self._put_bytes += sum(map(len, entries)) + sum(map(len, filter(None, entries.values())))
+        self._count(sum(map(len, entries)) + sum(map(len, filter(None, entries.values()))))
+
+    def _count(self, size_bytes: int) -> None:
+        self._put_bytes += size_bytes
         if self._put_bytes + len(self.young) * _VALUE_OVERHEAD_BYTES > self._bytes_max:
             self.old, self._put_bytes = dict(self.young), 0
             self.young.clear()

@@ -92,7 +92,7 @@ def _granted(call: Call, state: StateReader, arguments: Grant, acting: Acting) -
     if not _permits_anything(provision):
         raise ContractError("consent.grants_nothing", "provision.effect")
     consent = derived_id(call.tx_id)
-    writes = _store_consent(consent, arguments, acting, call, state)
+    writes = _consent_writes(consent, arguments, acting, call, state)
     return Changes(writes, (ConsentGranted(consent, acting.did, acting.delegate),))
 
 
@@ -108,7 +108,7 @@ def exclude(call: Call, state: StateReader) -> Changes:
         raise ContractError("consent.excludes_nothing", "provision.effect")
     _check_provisions(arguments.provision, acting.did, call, state)
     exclusion = derived_id(call.tx_id)
-    writes = _store_consent(exclusion, arguments, acting, call, state)
+    writes = _consent_writes(exclusion, arguments, acting, call, state)
     return Changes(writes, (ExclusionSet(exclusion, acting.did, acting.delegate),))
 
 
@@ -128,7 +128,7 @@ def end_exclusion(call: Call, state: StateReader) -> Changes:
     return Changes(writes, (ExclusionEnded(arguments.exclusion, *ended),))
 
 
-def _store_consent(
+def _consent_writes(
     consent: bytes, arguments: Grant | Exclude, acting: Acting, call: Call, state: StateReader
 ) -> Writes:
     did, patient, delegate = acting

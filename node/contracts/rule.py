@@ -88,7 +88,7 @@ class Overlay:
 Execute = Callable[[Call, StateReader], Changes]
 
 
-class ConsentCheck(msgspec.Struct, frozen=True, kw_only=True):
+class ConsentCheck(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """Says whose consents decide about a call, and for whom: a practitioner or a member, perhaps for a study."""
 
     patient: bytes

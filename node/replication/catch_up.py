@@ -329,9 +329,7 @@ class CatchUp:
             await trio.sleep(HEAD_EVERY_S)
             committed, self._announced = self._announced, None
             if committed is not None:
-                leaves = tuple(transaction.leaf for transaction in committed.transactions)
-                announcement = encode(NewHead(committed.header, committed.certificate, leaves))
-                await self._network.publish(HEADS_TOPIC, announcement)
+                await self._network.publish(HEADS_TOPIC, encode(NewHead(committed.header, committed.certificate)))
 
     def _on_head(self, publisher: str, data: bytes) -> None:
         """Check the certificate of an announced block, then fetch the missing blocks."""

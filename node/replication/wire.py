@@ -42,11 +42,14 @@ _Leaves = Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=LEAVES_MAX)]
 
 
 class NewHead(Value, frozen=True):
-    """A primary announces a committed block with its certificate, so that nodes notice that they are behind."""
+    """A primary announces a committed block with its certificate, so that nodes notice that they are behind.
+
+    Releases up to 0.5.0 send the ``leaves`` of the block's transactions. No release reads them.
+    """
 
     header: Header
     certificate: Certificate
-    leaves: _Leaves
+    leaves: _Leaves = ()
 
 
 class BlocksRequest(Value, frozen=True):
