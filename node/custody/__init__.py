@@ -4,7 +4,7 @@
   ``record_identity`` whether the record is new, and ``classification`` for categories, days and labels. ``deposits``
   encrypts and registers it. ``mixups`` corrects wrong results later.
 * It is stored: ``vault`` has its ciphertext (in a folder or a ``bucket``) and its data key. ``held_records`` opens and
-  checks it, and watches the disks.
+  checks it.
 * It goes out: ``record_search`` finds it, ``access`` releases it to a reader, and ``copies`` gives it to another
   member. ``erasure`` destroys it. Each file has the messages that nodes exchange about its subject.
 * Labels: ``labels`` keeps their keys, and creates and reads tags.

@@ -1,7 +1,9 @@
-"""Stores ciphertexts (``Vault``) and their keys (``DataKeys``), and notices damage and full or missing disks.
+"""Stores ciphertexts (``Vault``) and their keys (``DataKeys``), and has private folders and small SQLite files.
 
-Other parts of the node use its private folders and SQLite files too. All calls block on a disk or a network, so callers
-in the event loop must use a thread.
+Other parts of the node use these folders and files too. A call raises an error if it meets damage, or a full or missing
+disk. ``node.runtime.endings`` watches for such disks in the background.
+
+All calls block on a disk or a network, so callers in the event loop must use a thread.
 """
 
 import errno

@@ -7,9 +7,9 @@ import trio
 
 from node.contracts.entries import RECORDS
 from node.contracts.record_state import load_holders
-from node.custody import held_records
 from node.custody.erasure import Erasures, Retention
 from node.custody.vault import MARKER, DiskMissingError, Mount
+from node.runtime import endings
 from storage.schema.erasure_certificate import Holder
 from storage.schema.record import RequestErasure, RetainRecord
 from tests.support.hospitals import PIA, Hospitals
@@ -212,10 +212,10 @@ async def test_a_read_only_disk_does_not_end_the_node_and_only_a_destroyed_key_i
         unlink(path, **options)
 
     monkeypatch.setattr(Path, "unlink", refuse)
-    monkeypatch.setattr(held_records, "EVERY_S", 0.001)
+    monkeypatch.setattr(endings, "DISKS_EVERY_S", 0.001)
     ask(hospitals)
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(held_records.run_while_mounted, erasures(hospitals, hospitals.north).run)
+        nursery.start_soon(endings.run_while_mounted, erasures(hospitals, hospitals.north).run)
         await refused.wait()
         if disk == "datakeys":
             refused = trio.Event()
