@@ -25,6 +25,7 @@ from node.custody.threads import in_thread
 from node.fhir.people import birth_dates, traits_of
 from node.keys.did import is_did
 from node.own_log.intake import clean
+from node.own_log.login_journal import signatures_since
 from node.own_log.officer import (
     FOUND_MAX,
     Finding,
@@ -39,7 +40,6 @@ from node.own_log.officer import (
     Tally,
     kind_of,
     points_of,
-    signatures_since,
 )
 from node.own_log.officer_rules import (
     DAY_MS,

@@ -30,10 +30,9 @@ from node.keys.did import encode_did
 from node.keys.keyfile import public_key
 from node.keys.private_file import sync_folder
 from node.logins.messages import SOON_S, USUAL_HINT, Failure, LoginError
-from node.logins.proofs import Proof, Said
 from node.logins.tokens import Login, ScopeError
 from node.metrics import Metrics
-from node.own_log.officer import JOURNAL, Signature, journal_path
+from node.own_log.login_journal import JOURNAL, Proof, Said, Signature, journal_path
 from storage.schema.access import ReceiveReads
 from storage.schema.block import Outcome
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode

@@ -117,7 +117,7 @@ from node.logins.tokens import (
 )
 from node.metrics import Metrics
 from node.own_log import intake
-from node.own_log.officer import Signature, signatures_since
+from node.own_log.login_journal import Signature, signatures_since
 from storage.database import DatabaseCorruptError
 from storage.schema.codec import DecodeError
 from storage.schema.codes import EMERGENCY_ROLES

@@ -9,4 +9,5 @@
 | ``seals`` | puts the roots of the lines on the ledger, and shows patients their lines with proofs |
 | ``officer`` | answers the privacy officer's questions, and signs their reviews |
 | ``officer_rules`` | decides which accesses are unusual, and has the messages that the officer's commands send |
+| ``login_journal`` | reads who has logged in, and who had a call signed for an office |
 """

@@ -17,8 +17,8 @@ from node.config import ConfigError, Home, load_config
 from node.gateway.staff_pages import StaffPages
 from node.gateway.token_socket import TokenSocket
 from node.keys.did import encode_did, parse_did
-from node.logins.proofs import find_proof
 from node.metrics import Metrics
+from node.own_log.login_journal import find_proof
 from storage.schema.declaring import DECLARED
 from storage.schema.emergency import ReviewCase
 from storage.schema.people import EnrolPractitioner, RegisterPatient, RevokePractitioner

@@ -9,8 +9,8 @@ import pytest
 
 from node.logins.messages import Failure, LoginError
 from node.logins.people import LoginJournal
-from node.logins.proofs import find_proof
 from node.logins.tokens import Login
+from node.own_log.login_journal import find_proof
 
 LOGIN = Login(
     issuer="https://id.north.example",
