@@ -47,8 +47,8 @@ from node.execution.includable import Submit
 from node.fhir.elements import R4_TYPES, FhirError
 from node.fhir.file_formats import may_be_json, resource_in
 from node.fhir.search import ADDED, DATES, DOCUMENT, Dates, Span, Timing, dates_of, may_be_filed_so, span_of_days
+from node.views.access import Treatment
 from node.views.rendering import chain, show_time_ms
-from node.views.treatment import Treatment
 from storage.ledger import Ledger
 from storage.schema.access import NoteListing
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode

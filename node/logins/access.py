@@ -42,10 +42,9 @@ from node.logins.messages import (
 from node.logins.people import PATIENCE_S, Acting, Calls, Known, LoginJournal, Sent, require_ok
 from node.logins.tokens import ScopeError
 from node.metrics import Metrics
-from node.views.access import check_reads
+from node.views.access import Treatment, check_reads
 from node.views.record import show_record
 from node.views.rendering import show_time_ms
-from node.views.treatment import Treatment
 from storage.schema.access import READS_MAX, ReadsDecided, ReceiveReads, RequestReads
 from storage.schema.codes import EMERGENCY_PURPOSE
 from storage.schema.refusals import refusal_of

@@ -36,8 +36,8 @@ from node.metrics import Metrics
 from node.own_log.seals import NamePolicy, OwnLog, PatientLogs, Sealer
 from node.replication.chain import Chain
 from node.trade.house import Handler, House
+from node.views.access import treats
 from node.views.people import NamedPeople
-from node.views.treatment import treats
 from storage.ledger import Ledger
 from storage.schema.access import RequestAccess
 from storage.schema.block import ZERO_DIGEST, Outcome, VoteType, vote_preimage

@@ -11,9 +11,9 @@ from node.custody.sealed_research import seal_choice
 from node.execution.includable import payer_refusal
 from node.fhir.elements import Names
 from node.keys.did import encode_did
+from node.views.access import Treatment
 from node.views.consent import show_as_fhir, show_consent
 from node.views.people import list_practitioners, show_moved, show_person
-from node.views.treatment import Treatment
 from storage.schema.access import RequestAccess
 from storage.schema.block import Outcome
 from storage.schema.codes import EMERGENCY_PURPOSE

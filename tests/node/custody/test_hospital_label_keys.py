@@ -29,8 +29,8 @@ from node.custody.labels import (
     mark_of,
     tags_of,
 )
+from node.views.access import Treatment
 from node.views.trail import audit
-from node.views.treatment import Treatment
 from storage.schema.access import RequestAccess
 from storage.schema.codec import encode, typed_id
 from storage.schema.codes import GENERAL_LABELS, KEYS_MAX, covers, labels_meant, labels_within, placeholder
