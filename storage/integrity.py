@@ -61,12 +61,11 @@ from storage.ledger import (
 from storage.merkle import list_tree
 from storage.schema.block import OUTCOME, Header, Outcome, Result, ValidatorSet, transactions_root
 from storage.schema.codec import DecodeError, encode
-from storage.schema.declaring import SEEN_LIST_COUNT, seen_digest, seen_key
 from storage.schema.epochs import LINK, Epochs, ReopenedLink
 from storage.schema.genesis import Genesis
 from storage.schema.signatures import SignatureError
 from storage.schema.trail import TRAIL_HEAD, TRAIL_HEADS, TrailHead
-from storage.schema.transaction import Transaction, decode_transaction
+from storage.schema.transaction import SEEN_LIST_COUNT, Transaction, decode_transaction, seen_digest, seen_key
 from storage.state import PreparedState
 from storage.vote_log import VoteLog, VoteLogError
 

@@ -51,10 +51,16 @@ from storage.schema.block import (
     verify_certificate,
 )
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode
-from storage.schema.declaring import SEEN_LIST_COUNT, seen_digest, seen_key
 from storage.schema.epochs import EpochError, Epochs, load_epochs
 from storage.schema.genesis import Genesis
-from storage.schema.transaction import ENVELOPE_BYTES_MAX, Transaction, decode_transaction
+from storage.schema.transaction import (
+    ENVELOPE_BYTES_MAX,
+    SEEN_LIST_COUNT,
+    Transaction,
+    decode_transaction,
+    seen_digest,
+    seen_key,
+)
 
 PARTS_MAX = 4096
 VALUE_BYTES_MAX = 1 << 20

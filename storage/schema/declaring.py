@@ -3,8 +3,7 @@
 A call is declared by ``@method`` on its arguments, an event by its class attributes, and a table by ``Table``.
 """
 
-from collections.abc import Callable, Iterable, Mapping
-from hashlib import sha256
+from collections.abc import Callable, Mapping
 from types import UnionType
 from typing import Any, ClassVar, Generic, Protocol, TypeVar, TypeVarTuple, overload
 
@@ -260,19 +259,3 @@ class Table(Generic[V, Default, *Parts]):
     def put(self, entry: V | None, *parts: *Parts) -> Writes:
         """Return the write that stores an entry, or removes it if it is None."""
         return {make_key(self.key.word, parts): None if entry is None else encode(entry)}
-
-
-# --- Recent transactions ----------------------------------------------------------------------------------------------
-# A recent transaction must not be accepted twice, so nodes keep lists of their ids. The state has a digest of each
-# list, and the number of lists. The lists themselves are stored beside it. So nobody who sends a snapshot can leave out
-# a list unnoticed.
-
-
-# The digest of the ids of one block that expire in the same minute. Stored as raw bytes, not encoded.
-seen_key = Key("seen").by_number("minute").by_number("height")
-SEEN_LIST_COUNT = Table(Key("seen-lists"), int, "How many digests are stored under `seen/`", default=0)
-
-
-def seen_digest(ids: Iterable[bytes]) -> bytes:
-    """Return the digest of a sorted list of ids."""
-    return sha256(b"".join(ids)).digest()

@@ -2,10 +2,13 @@
 
 The arguments of each call are a closed struct in the file of its subject. They never change after their release: a
 new form of a call has a new name (``consent.grant/2``). The rules are in ``node/contracts``.
+
+The last section has the keys under which the state remembers recent transactions.
 """
 
 from collections.abc import Iterable, Sequence
 from functools import cache
+from hashlib import sha256
 from typing import Annotated, Any
 
 import msgspec
@@ -25,7 +28,7 @@ from storage.schema.codec import (
     tagged_digest,
 )
 from storage.schema.consent import ChangeCareTeam
-from storage.schema.declaring import ARGUMENTS_BYTES_MAX, DECLARED, Method
+from storage.schema.declaring import ARGUMENTS_BYTES_MAX, DECLARED, Key, Method, Table
 from storage.schema.members import ReplaceKeys, SetOfficers
 from storage.schema.people import RotateKey
 from storage.schema.record import (
@@ -247,3 +250,19 @@ def is_lasting(call: Value) -> bool:
             # No wallet has the officers' keys, so no command can sign it again.
             return False
     return DECLARED[type(call)].urgent
+
+
+# --- Recent transactions ----------------------------------------------------------------------------------------------
+# A recent transaction must not be accepted twice, so nodes keep lists of their ids. The state has a digest of each
+# list, and the number of lists. The lists themselves are stored beside it. So nobody who sends a snapshot can leave out
+# a list unnoticed.
+
+
+# The digest of the ids of one block that expire in the same minute. Stored as raw bytes, not encoded.
+seen_key = Key("seen").by_number("minute").by_number("height")
+SEEN_LIST_COUNT = Table(Key("seen-lists"), int, "How many digests are stored under `seen/`", default=0)
+
+
+def seen_digest(ids: Iterable[bytes]) -> bytes:
+    """Return the digest of a sorted list of ids."""
+    return sha256(b"".join(ids)).digest()

@@ -15,7 +15,6 @@ from storage.schema import (
     codec,
     codes,
     consent,
-    declaring,
     emergency,
     members,
     product,
@@ -25,6 +24,7 @@ from storage.schema import (
     transaction,
 )
 from storage.schema.block import Event
+from storage.schema.transaction import seen_key
 from tests.support.refusal_facts import facts_of_refusals
 from tests.support.source_tree import ROOT
 from tests.support.state_forms import FORMS
@@ -146,7 +146,7 @@ def events() -> str:
 
 def keys() -> str:
     digests = (
-        declaring.seen_key.text,
+        seen_key.text,
         "SHA-256, 32 raw bytes",
         "The sorted ids of one block that expire in one minute",
     )

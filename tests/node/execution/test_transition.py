@@ -10,9 +10,9 @@ from storage.merkle import list_tree
 from storage.schema.access import RequestAccess, ServeAccess
 from storage.schema.block import OUTCOME
 from storage.schema.consent import Grant, Revoke
-from storage.schema.declaring import SEEN_LIST_COUNT, StateReader, seen_key
+from storage.schema.declaring import StateReader
 from storage.schema.genesis import Parameters
-from storage.schema.transaction import Transaction, derived_id
+from storage.schema.transaction import SEEN_LIST_COUNT, Transaction, derived_id, seen_key
 from tests.support.chain import make_header
 from tests.support.provisions import provision
 from tests.support.small_ledger import service

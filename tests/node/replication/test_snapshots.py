@@ -24,8 +24,8 @@ from node.replication.wire import (
 from storage.database import HistoryError
 from storage.files import arriving_folder
 from storage.schema.codec import encode
-from storage.schema.declaring import seen_digest
 from storage.schema.genesis import Genesis
+from storage.schema.transaction import seen_digest
 from storage.snapshot import Arriving, HeldSnapshot
 from storage.vote_log import VoteLogAheadError
 from tests.node.replication.conftest import Make

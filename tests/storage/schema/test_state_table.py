@@ -6,7 +6,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from storage.schema.codec import encode
-from storage.schema.declaring import KEPT_BYTES_MAX, KEPT_MAX, Key, Table, seen_key
+from storage.schema.declaring import KEPT_BYTES_MAX, KEPT_MAX, Key, Table
+from storage.schema.transaction import seen_key
 from tests.support.state_forms import TABLES
 
 USES = Table(Key("uses").by_id("consent").by_name("member"), int, "How many permits were given", default=0)
