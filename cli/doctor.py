@@ -241,10 +241,10 @@ def _gateway(home: Home, config: Config) -> Iterator[Finding]:
     """Check whether people can log in, and programs can authenticate."""
     settings, page = config.gateway, "see docs/operating/logins.md"
     # Imported late, by name: only this check needs the library that reads tokens.
-    logins = import_module("node.runtime.logins")
+    tokens = import_module("node.logins.tokens")
     try:
         home.gateway_socket(config)
-        logins.check_programs(home, settings)
+        tokens.load_programs(home, settings.programs)
     except ConfigError as error:
         yield Finding("gateway", "bad", str(error), page)
         return
@@ -252,8 +252,8 @@ def _gateway(home: Home, config: Config) -> Iterator[Finding]:
         yield Finding("gateway", "doubtful", "nobody can log in: the settings name no provider (issuer)", page)
         return
     try:
-        logins.check_provider(home, settings)
-    except logins.ProviderError as error:
+        tokens.discover(settings.issuer, home.resolve(settings.ca) if settings.ca else None)
+    except tokens.ProviderError as error:
         yield Finding("gateway", "bad", str(error), "ask who runs the OpenID provider")
         return
     if settings.roles:
