@@ -1,6 +1,7 @@
 """What the routes of node and gateway share: they raise errors, read parameters and bodies, and write answers.
 
-The gateway imports this file, so it must not import ``services`` or any route.
+The gateway imports this file, so it must not import ``services`` or any route. ``StatedRecord`` is here for the same
+reason: the gateway writes it and ``record`` reads it.
 """
 
 import logging
@@ -239,6 +240,7 @@ def body_of(media_type: str) -> dict[str, Any]:
 
 
 # --- The body that the gateway writes and the node reads --------------------------------------------------------------
+# It belongs to the routes in ``record``, but the gateway cannot import them without loading the parts of a node.
 
 STATED_BYTES_MAX = 16 << 20
 

@@ -4,6 +4,7 @@ Numbers, names, birth dates and addresses are sealed and stored with the data ke
 is written as ``system|value``. The id of a Patient resource counts as a number without a system.
 
 ``PatientSearch`` finds a patient by number or name, and ``LinkedFiles`` finds a patient's other files in an emergency.
+Both are here because they ask other hospitals which files belong to a person, which the ledger does not show.
 """
 
 import logging
@@ -946,7 +947,8 @@ def _once(matches: Iterable[Match]) -> list[Match]:
 
 # --- A patient's other files in an emergency --------------------------------------------------------------------------
 # A link between two files is sealed to the patient's own hospital. So the node where the emergency was opened asks that
-# hospital's node, which answers while the emergency is open on its own ledger.
+# hospital's node, which answers while the emergency is open on its own ledger. Like a search, this identifies a
+# patient, and releases no record.
 
 
 LINKED_SERVICE = "custody.linked"

@@ -884,6 +884,8 @@ class DataKeys:
 
 
 # --- Small SQLite files -----------------------------------------------------------------------------------------------
+# Key boxes and mail open them for one transaction at a time, and get the vault's errors. ``storage.sqlite`` opens the
+# files that stay open.
 
 
 SQLITE_BUSY_S = 30.0

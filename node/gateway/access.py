@@ -1,6 +1,7 @@
 """Reads and searches a patient's records for callers who may read them. It stores nothing.
 
-The FHIR operations at the end, such as ``$break-the-glass``, get a caller the right to read.
+The FHIR operations at the end, such as ``$break-the-glass``, get a caller the right to read. Those for emergencies and
+treatments are here too, because callers use them when a read or a search is refused.
 """
 
 import logging
@@ -678,7 +679,8 @@ def _warning(problems: list[ProblemError]) -> Resource:
 
 
 # --- Operations -------------------------------------------------------------------------------------------------------
-# They get the right to read: request a permit, open or agree to an emergency, declare a treatment.
+# They get the right to read: request a permit, open or agree to an emergency, declare a treatment. Each only
+# passes the request to the node, so emergencies and treatments need no files of their own in the gateway.
 
 _OF_REFUSED = ("patient", "practitioner", "actor_name", "actor_role", "member", "hospital", "reason", "why", "time")
 
