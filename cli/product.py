@@ -1,6 +1,7 @@
 """``caretrace product``: verifies, traces and moves medicines and devices.
 
-``packs`` has the options that name them.
+It also has the commands for the statements that US law requires, and for EPCIS documents. ``packs`` has the options
+that name the goods.
 """
 
 import time

@@ -2,6 +2,9 @@
 
 The gatekeeper releases ciphertext only with a valid permit, and a key only after the ledger has recorded the read. The
 ledger has one line for each permit. Each further release under that permit is a line in this member's own log.
+
+Some records wait for a conversation with a clinician before their patient can read them. This file also keeps the
+releases that end the wait.
 """
 
 import logging

@@ -2,6 +2,8 @@
 
 The node first writes the ciphertext under a temporary name, then the key as pending, then renames the ciphertext, and
 then submits the call. So after a crash at any moment, the next start keeps both ciphertext and key, or neither.
+
+The last section notes which records were withdrawn as entered in error.
 """
 
 import logging

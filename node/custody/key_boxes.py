@@ -2,6 +2,8 @@
 
 A patient signs the list of their boxes. Their own hospital stores it, and so does a second one that the list names.
 Only a newer list of the patient replaces it, so neither hospital can destroy the other's copy (docs/spec/key-boxes.md).
+
+``Newcomers`` fetches the key boxes and the label key of patients who have chosen this hospital.
 """
 
 import logging

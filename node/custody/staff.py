@@ -2,6 +2,8 @@
 
 Each member signs its own list with its service key. Nodes fetch and store the lists of the other members, so that
 trails show names even while a member is offline (docs/spec/staff.md). A list also describes the member's studies.
+
+The privacy officer's table of staff is a different list: see ``node.own_log.formats``.
 """
 
 import logging

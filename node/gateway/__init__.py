@@ -1,6 +1,11 @@
 """A hospital's FHIR server: a separate program in front of the node, without keys.
 
-``app`` checks each request against the table in ``supported``, and passes it to the file of its subject: ``access``
-reads and searches records, and ``record`` stores them. ``requests`` has what these files share, and ``token_socket``
-asks the node.
+``app`` checks each request against the table in ``supported``, and passes it to the file of its subject:
+
+* ``access`` reads and searches records, and has the operations for permits, emergencies and treatments.
+* ``record`` stores records, ``people`` has Patients, and ``consent`` has Consents.
+* ``trail`` shows trails as AuditEvents, and ``own_log`` takes the audit messages of the hospital's systems.
+
+``requests`` has what these files share, and ``token_socket`` asks the node. ``staff_pages`` serves the web pages to
+staff who log in.
 """

@@ -1,4 +1,7 @@
-"""Finds patients by the hospital's own numbers. The node stores the DID for each number, encrypted."""
+"""Finds, reads, creates and updates Patients, and moves a hospital number from one patient to another.
+
+Callers name patients by the hospital's own numbers. The node stores the DID for each number, encrypted.
+"""
 
 import re
 from collections.abc import Sequence

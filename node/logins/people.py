@@ -1,4 +1,7 @@
-"""Acts on the ledger for people who log in at the hospital: enrols them, keeps their keys, and signs their calls."""
+"""Acts on the ledger for people who log in at the hospital: enrols them, keeps their keys, and signs their calls.
+
+It also writes the journals of logins and of calls signed for an office. ``node.own_log.login_journal`` reads them.
+"""
 
 import errno
 import logging
