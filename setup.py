@@ -12,7 +12,7 @@ SECTION = re.compile(r"^#+ `(caretrace[^`]*)`\n\n```text\n(.*?)\n```$", re.MULTI
 
 
 def compiled_part() -> Extension:
-    """Return the hot loops of the Merkle trees. If they cannot be built, CareTrace uses its Python for them."""
+    """Return the hot loops of the state and its trees. If they cannot be built, CareTrace uses its Python for them."""
     source = "storage/compiled.c"
     stamp = sha256((ROOT / source).read_bytes()).hexdigest()[:16]
     return Extension("storage.compiled", [source], define_macros=[("SOURCE", f'"{stamp}"')], optional=True)

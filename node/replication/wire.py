@@ -1,8 +1,6 @@
-"""The messages between nodes, except those of the consensus engine. All have fixed fields and limits.
+"""The messages by which nodes exchange transactions, blocks and states. All have fixed fields and limits.
 
-Transactions are sent in batches: directly to the primary, and by gossip to all nodes. They are identified by their
-leaf. Committed blocks are fetched by height, with their certificates. A state is fetched in parts, and the blocks below
-it from the newest downwards.
+The consensus engines, custody and other services define their own.
 """
 
 from typing import Annotated

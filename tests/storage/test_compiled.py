@@ -1,6 +1,8 @@
 """The compiled part gives the same results as the Python that defines them, and checks what it is given."""
 
 import importlib.util
+import subprocess
+import sys
 from array import array
 from contextlib import suppress
 from hashlib import sha256
@@ -72,6 +74,24 @@ def test_the_expected_source_is_the_present_one() -> None:
     (source,) = ROOT.glob("storage/**/compiled.c")
 
     assert sha256(source.read_bytes()).hexdigest()[:16] == list_tree.COMPILED_SOURCE
+
+
+def test_objects_survive_in_huge_pages_and_their_memory_is_returned() -> None:
+    program = """
+from storage import compiled
+own_mib = lambda: int(open("/proc/self/status").read().split("RssAnon:")[1].split()[0]) >> 10
+earlier = [str(number) for number in range(100_000)]
+compiled.use_huge_pages(), compiled.use_huge_pages()
+before = own_mib()
+for _ in range(3):
+    later = [str(number) for number in range(1_500_000)]
+    assert later[:100_000] == earlier and own_mib() > before + 80
+    del later
+del earlier
+assert own_mib() < before + 40
+"""
+
+    assert subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=False).returncode == 0
 
 
 def test_hashes_and_roots_of_lists_are_the_same() -> None:
