@@ -92,6 +92,7 @@ static PyObject *raw_part(PyObject *part) {
     if (PyBytes_Check(part)) return Py_NewRef(part);
     if (PyUnicode_Check(part)) return PyUnicode_AsUTF8String(part);
     if (PyLong_Check(part)) return PyObject_CallMethod(part, "to_bytes", "is", 8, "big");
+    if (PyObject_CheckBuffer(part)) return PyBytes_FromObject(part);
     return PyErr_Format(PyExc_TypeError, "a part of a key cannot be of the type %s", Py_TYPE(part)->tp_name);
 }
 

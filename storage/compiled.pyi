@@ -5,7 +5,7 @@ from typing import Any, TypeAlias, TypeVar
 _T = TypeVar("_T")
 _Subtrees: TypeAlias = dict[int, tuple[bytes, bytes]]
 _Load: TypeAlias = Callable[[int, bytes], bytes]
-_Cache: TypeAlias = tuple[mmap, memoryview, mmap]
+_Cache: TypeAlias = tuple[mmap, memoryview, memoryview]
 
 SOURCE: str
 

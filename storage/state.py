@@ -514,9 +514,15 @@ def memory_bytes_max(system: Path = Path("/")) -> int:
     return min(limits) // 8
 
 
-def reserve_memory(size: int) -> mmap.mmap:
-    """Return zeroed memory for random access. The system provides it only when it is written."""
-    memory = mmap.mmap(-1, size, mmap.MAP_PRIVATE)
+def reserve_memory(size: int, *, or_else: int) -> mmap.mmap:
+    """Return zeroed memory for random access. The system provides it only when it is written.
+
+    Some systems limit reserved memory, even if it is not used. The memory then has the size ``or_else``.
+    """
+    try:
+        memory = mmap.mmap(-1, size, mmap.MAP_PRIVATE)
+    except OSError:
+        return mmap.mmap(-1, or_else, mmap.MAP_PRIVATE)
     with suppress(AttributeError, OSError):  # Huge pages save time, but not every system has them.
         if size > _SMALL_BYTES:
             memory.madvise(mmap.MADV_HUGEPAGE, _SMALL_BYTES)
@@ -531,16 +537,15 @@ class SubtreeFile:
     """
 
     def __init__(self, folder: Path | None) -> None:
-        """Create the file in this folder once it is needed. Without a folder, use only the memory."""
+        """Create the file in this folder once it is needed. Without a folder, cache nothing."""
         self._folder = folder
         self._file = -1
         # Start and size of each slot's space in the file, in units. The system provides memory only for used pages.
-        self._starts = memoryview(reserve_memory(4 * SLOT_COUNT)).cast("I")
-        self._sizes = reserve_memory(SLOT_COUNT)
-        try:
-            self._memory = reserve_memory(_UNIT_BYTES + min(memory_bytes_max(), _UNITS_MAX // 2 * _UNIT_BYTES))
-        except OSError:  # The system limits reserved memory, even if it is not used.
-            self._memory = reserve_memory(_UNIT_BYTES)
+        slots = memoryview(reserve_memory(5 * SLOT_COUNT if folder else 5, or_else=5))
+        self._slot_count = count = len(slots) // 5
+        self._starts, self._sizes = slots[: 4 * count].cast("I"), slots[4 * count :]
+        size = min(memory_bytes_max(), _UNITS_MAX // 2 * _UNIT_BYTES) if folder else 0
+        self._memory = reserve_memory(_UNIT_BYTES + size, or_else=_UNIT_BYTES)
         self._memory_units = len(self._memory) // _UNIT_BYTES
         self._cache = self._memory, self._starts, self._sizes
         self._end = 0
@@ -557,7 +562,7 @@ class SubtreeFile:
 
     def get(self, path: int, expected: bytes) -> bytes | None:
         """Return the content of a subtree if the cache has it with this hash."""
-        slot = path % SLOT_COUNT
+        slot = path % self._slot_count
         start, size = self._starts[slot], self._sizes[slot] * _UNIT_BYTES
         in_memory = start < self._memory_units
         try:
@@ -574,12 +579,14 @@ class SubtreeFile:
 
     def put_all(self, subtrees: dict[int, Subtree]) -> None:
         """Store subtrees by their paths, as far as there is space for them."""
+        if self._folder is None:
+            return
         starts, sizes, memory, memory_units = self._starts, self._sizes, self._memory, self._memory_units
         with self._writing:
             if list_tree.IS_COMPILED:
                 subtrees, self._end = compiled.store_records(self._cache, subtrees, self._end)
             for path, (value, content) in subtrees.items():
-                slot, size = path % SLOT_COUNT, _HEAD_BYTES + len(content)
+                slot, size = path % self._slot_count, _HEAD_BYTES + len(content)
                 if size > sizes[slot] * _UNIT_BYTES and not self._grow(slot, len(content)):
                     continue
                 if starts[slot] < memory_units:
@@ -591,7 +598,7 @@ class SubtreeFile:
                         os.pwrite(self._opened(), record, (starts[slot] - memory_units) * _UNIT_BYTES)
 
     def _opened(self) -> int:
-        if self._file < 0 and self._folder is not None:
+        if self._file < 0:
             with TemporaryFile(dir=self._folder) as file:
                 self._file = os.dup(file.fileno())
             weakref.finalize(self, os.close, self._file)

@@ -5,10 +5,12 @@
 | ``house`` | creates and connects all parts; start here |
 | ``acts`` | makes, packs, ships and receives goods, and corrects mistakes |
 | ``counter`` | acts on single packs: dispenses or implants them, takes them back, quarantines and recalls them |
-| ``verification`` | tells whether a pack is genuine and may be given out, and where it came from |
+| ``verification`` | chooses a pack's verdict, and tells where it came from |
 | ``inventory`` | lists stock, shipments, recalls and quarantines |
 | ``sending`` | submits calls to the ledger through another member, so that they do not reveal the holder |
 | ``deliveries`` | sends messages to other members: about shipments, and reports about recalls |
 | ``book`` | stores keys, labels and terms, and finds the goods that this member holds |
 | ``serials`` | stores and fetches the lists of serial numbers |
+
+The sentences and the advice for a verdict are in ``cli/product.py``, and for the pages in ``node/web/words``.
 """

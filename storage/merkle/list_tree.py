@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from hashlib import sha256
 
 # The beginning of the SHA-256 of compiled.c. A build from any other source is not used.
-COMPILED_SOURCE = "8f6e45047143ae80"
+COMPILED_SOURCE = "87f2b7f6494561a7"
 try:
     from storage import compiled
 except ImportError:

@@ -169,7 +169,7 @@ def test_the_leaves_of_writes_are_the_same_and_keep_their_order() -> None:
             entry_leaves(wrong)
 
 
-@pytest.mark.parametrize("parts", [(), (bytes(32),), (b"a" * 32, "nörth"), (0, 2**64 - 1, True), (b"", "")])
+@pytest.mark.parametrize("parts", [(), (bytes(32),), (b"a", "nörth"), (0, 2**64 - 1, True), ("", bytearray(2))])
 def test_keys_and_entries_of_tables_are_the_same(parts: tuple) -> None:
     key = _make_key(b"word/", parts)
 

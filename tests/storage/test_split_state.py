@@ -1,5 +1,6 @@
 """From protocol version 3 on, full buckets split. Roots and proofs are compared with a plain definition."""
 
+import mmap
 import os
 import shutil
 from collections.abc import Iterator
@@ -249,6 +250,35 @@ def test_the_state_works_while_the_file_of_subtrees_fails(
     write(database, state, dict.fromkeys(KEYS[::4], b"again"))
 
     assert state.root == defined_root(dict.fromkeys(KEYS[1::2], b"value") | dict.fromkeys(KEYS[::4], b"again"))
+
+
+def test_the_state_works_if_the_system_refuses_to_reserve_memory(
+    database: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def only_little(file: int, size: int, flags: int, reserve=mmap.mmap) -> mmap.mmap:
+        if size > 4096:
+            raise OSError("Cannot allocate memory")
+        return reserve(file, size, flags)
+
+    monkeypatch.setattr(mmap, "mmap", only_little)
+    state = State(database, 1, 3)
+
+    write(database, state, FULL)
+    write(database, state, dict.fromkeys(KEYS[::2]))
+
+    assert state.root == defined_root(dict.fromkeys(KEYS[1::2], b"value"))
+
+
+def test_verifying_a_running_ledger_fills_no_second_cache(database: Database) -> None:
+    state = State(database, 1, 3)
+    write(database, state, FULL)
+
+    verified = State.load(database.snapshot(), 1, 3)
+
+    hashes = state._tree.hashes().items()
+    assert verified.root == state.root
+    assert all(state._subtrees.cached(16 + index, value) for index, value in hashes)
+    assert not any(verified._subtrees.cached(16 + index, value) for index, value in hashes)
 
 
 @pytest.mark.usefixtures("no_memory")
