@@ -3,7 +3,7 @@
 ``app`` checks each request against the table in ``supported``, and passes it to the file of its subject:
 
 * ``access`` reads and searches records, and has the operations for permits, emergencies and treatments.
-* ``record`` stores records, ``people`` has Patients, and ``consent`` has Consents.
+* ``record`` stores records, also those of transaction Bundles. ``people`` has Patients, and ``consent`` Consents.
 * ``trail`` shows trails as AuditEvents, and ``own_log`` takes the audit messages of the hospital's systems.
 
 ``requests`` has what these files share, and ``token_socket`` asks the node. ``staff_pages`` serves the web pages to
