@@ -5,13 +5,15 @@ records.
 """
 
 import logging
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import date
 from functools import lru_cache, partial
-from itertools import product
+from heapq import merge
+from itertools import groupby, product
 from pathlib import Path
 from typing import NamedTuple
 
@@ -27,6 +29,7 @@ from node.contracts.entries import (
     Patient,
     RecordEntry,
     acts_for,
+    all_names,
     present_name,
 )
 from node.contracts.policy import DAY_MAX, UNDATED, Known, days_of
@@ -57,6 +60,7 @@ from node.custody.vault import (
     VaultKeepsError,
     VaultUnreachableError,
 )
+from node.views.people import all_patients
 from node.views.rendering import chain
 from storage.ledger import Ledger
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode
@@ -82,8 +86,8 @@ log = logging.getLogger("caretrace.custody")
 _DIGITS = "abcdefghijklmnopqrstuvwxyz234567"
 
 
-def subjects_after(ledger: Ledger, last: bytes | None) -> Iterator[bytes]:
-    """Yield the ids of all people, records and other things that have a trail, in order, beginning after ``last``."""
+def _subjects_after(ledger: Ledger, last: bytes | None) -> Iterator[bytes]:
+    """Yield the ids of the people, records and other things in the stored blocks, in order, after ``last``."""
     # Read the subjects in groups by their first two digits, because all of them may need too much memory.
     beginnings = ["".join(digits) for digits in product(_DIGITS, repeat=2)]
     if last is not None:
@@ -101,13 +105,31 @@ class HeldRecords:
         self._ledger = ledger
         self._vault = vault
         self._data_keys = data_keys
+        self._from_state: tuple[int, tuple[str, ...], list[bytes]] | None = None
 
     def after(self, record: bytes | None) -> Iterator[bytes]:
         """Yield all records that this member holds according to the ledger, beginning after ``record``.
 
         This does not list the folder, because records that were lost would then be missing.
         """
-        return filter(self._holds, subjects_after(self._ledger, record))
+        subjects = _subjects_after(self._ledger, record)
+        if self._ledger.history_from > 1:
+            # After a snapshot or a pruning, the stored blocks do not name all records.
+            older = self._held_by_state()
+            subjects = merge(subjects, older[bisect_right(older, record or b"") :])
+        yield from filter(self._holds, (subject for subject, _ in groupby(subjects)))
+
+    def _held_by_state(self) -> list[bytes]:
+        """Return this member's records, in order, at a height from which on all blocks are stored."""
+        ledger, found = self._ledger, self._from_state
+        height, names = ledger.head.height, all_names(self._custodian.member, ledger.state)
+        # A successor holds more records, although no block names them.
+        if found is None or found[0] + 1 < ledger.history_from or found[1] != names:
+            load = partial(RECORDS.get, ledger.state)
+            lists = (chain(patient.newest_record, load, CHAIN_LENGTH_MAX) for _, patient in all_patients(ledger))
+            held = sorted(record for each in lists for record, _ in each if self._holds(record))
+            found = self._from_state = height, names, held
+        return found[2]
 
     def content(self, record: bytes, entry: RecordEntry) -> Iterator[bytes]:
         """Yield the content of a record in authenticated pieces. It is complete only if no error occurs.

@@ -18,13 +18,13 @@ import trio
 
 from node.backup.sets import DATA_KEYS, OLD_KEY_FILE, TRADE, move_restored_log
 from node.config import Home
-from node.contracts.entries import MEMBER_KEYS, PEOPLE, PREDECESSORS, RECORDS, Patient
+from node.contracts.entries import MEMBER_KEYS, PREDECESSORS, RECORDS
 from node.contracts.own_log import SEALS
 from node.contracts.record_state import load_holders, load_versions, own_holders
 from node.custody.access import adopt_release
 from node.custody.classification import DeniedTopics
 from node.custody.deposits import adopt_withdrawal
-from node.custody.held_records import load_links, subjects_after
+from node.custody.held_records import load_links
 from node.custody.key_boxes import KeyBoxStore
 from node.custody.patient_names import PatientNames, PatientNumbers
 from node.custody.staff import StaffError
@@ -35,6 +35,7 @@ from node.keys.keyfile import public_key
 from node.mail.mailer import MailStore
 from node.own_log.lines import Seal, verify_seal
 from node.own_log.seals import OwnLog
+from node.views.people import all_patients
 from storage.schema.codec import DecodeError
 from storage.schema.receipt import verify_receipt
 from storage.sqlite import FileDamagedError
@@ -179,8 +180,7 @@ class _Adoption:
             await in_thread(shutil.rmtree, folder.rename(gone))
 
     def _patients(self) -> list[bytes]:
-        subjects = subjects_after(self._ledger, None)
-        return [each for each in subjects if isinstance(PEOPLE.get(self._ledger.state, each), Patient)]
+        return [did for did, _ in all_patients(self._ledger)]
 
     def _take_record(self, keys: DataKeys, record: bytes, is_newest: bool) -> None:
         """Keep the key of a record that this member holds now. For any other, remove the ciphertext."""

@@ -4,23 +4,11 @@ import shutil
 from contextlib import closing
 from pathlib import Path
 
-from node.execution.transition import trail_of
 from storage.database import AREAS, Database
-from storage.ledger import Ledger
-from storage.schema.block import OUTCOME
-from storage.schema.transaction import decode_transaction
-from storage.snapshot import drop_lowest
 from tests.storage.test_partial import verified
-from tests.support.arrivals import kept, opened, take_one_below
+from tests.support.arrivals import drop, kept, opened, take_one_below
 from tests.support.small_ledger import Actor
 from tests.support.story import Story
-
-
-def drop(ledger: Ledger) -> None:
-    height = ledger.history_from
-    transactions = [decode_transaction(envelope) for envelope in ledger.block(height).envelopes]
-    outcomes = [OUTCOME.decode(outcome) for outcome in ledger.outcomes(height)]
-    drop_lowest(ledger, transactions, trail_of(transactions, outcomes))
 
 
 def entries(database: Database) -> dict[str, list[tuple[bytes, bytes]]]:

@@ -7,7 +7,9 @@ from node.contracts.members import genesis_state
 from node.execution.transition import trail_of
 from storage.files import arriving_folder
 from storage.ledger import Ledger
-from storage.snapshot import Arriving, Checked, HeldSnapshot, add_below, check_past_block
+from storage.schema.block import OUTCOME
+from storage.schema.transaction import decode_transaction
+from storage.snapshot import Arriving, Checked, HeldSnapshot, add_below, check_past_block, drop_lowest
 from tests.support.kept_ledger import KeptLedger
 from tests.support.story import World
 
@@ -62,3 +64,11 @@ def take_one_below(world: World, ledger: Ledger) -> Checked:
     ids = [transaction.id for transaction in past.transactions]
     add_below(ledger, past.block, ids, trail_of(past.transactions, past.outcomes))
     return past
+
+
+def drop(ledger: Ledger) -> None:
+    """Prune the lowest stored block."""
+    height = ledger.history_from
+    transactions = [decode_transaction(envelope) for envelope in ledger.block(height).envelopes]
+    outcomes = [OUTCOME.decode(outcome) for outcome in ledger.outcomes(height)]
+    drop_lowest(ledger, transactions, trail_of(transactions, outcomes))

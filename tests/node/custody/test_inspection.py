@@ -9,6 +9,7 @@ import trio
 
 from node.custody.deposits import About
 from node.custody.held_records import Findings
+from tests.support.arrivals import drop
 from tests.support.hospitals import PIA, Hospitals, change_byte, content_of
 
 
@@ -52,6 +53,23 @@ def test_where_nothing_is_wrong_every_record_of_the_member_was_opened(hospitals:
     assert findings == Findings(2, ())
     assert (told[0], told[-1]) == ((0, 2), (1, 2))
     assert hospitals.east.inspection.run(lambda _done, _of: None) == Findings(0, ())
+
+
+def test_a_lost_record_is_found_although_its_block_is_not_stored(hospitals: Hospitals) -> None:
+    """As after a restoration, while the node fetches old blocks; or after it has pruned them."""
+    old, held = added(hospitals), hospitals.north.held
+    lose_the_blob(hospitals, old)
+    for count in (3, 4):
+        added(hospitals)
+        every = list(held.after(None))
+        while held._ledger.history_from < held._ledger.head.height:
+            drop(held._ledger)
+
+        findings = found(hospitals)
+
+        assert (findings.records, [each.record for each in findings.damaged]) == (count, [old])
+        assert list(held.after(None)) == every == sorted(set(every))
+        assert list(held.after(every[0])) == every[1:]
 
 
 @pytest.mark.parametrize(
