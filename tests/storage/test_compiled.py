@@ -78,6 +78,7 @@ def test_the_expected_source_is_the_present_one() -> None:
 
 def test_objects_survive_in_huge_pages_and_their_memory_is_returned() -> None:
     program = """
+import os
 from storage import compiled
 own_mib = lambda: int(open("/proc/self/status").read().split("RssAnon:")[1].split()[0]) >> 10
 earlier = [str(number) for number in range(100_000)]
@@ -88,6 +89,7 @@ for _ in range(3):
     assert later[:100_000] == earlier and own_mib() > before + 80
     del later
 del earlier
+assert " hg" in open("/proc/self/smaps").read() or not os.path.exists("/sys/kernel/mm/transparent_hugepage")
 assert own_mib() < before + 40
 """
 

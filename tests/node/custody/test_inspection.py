@@ -59,7 +59,8 @@ def test_a_lost_record_is_found_although_its_block_is_not_stored(hospitals: Hosp
     """As after a restoration, while the node fetches old blocks; or after it has pruned them."""
     old, held = added(hospitals), hospitals.north.held
     lose_the_blob(hospitals, old)
-    for count in (3, 4):
+    for count in (4, 6):
+        added(hospitals)  # Its block is pruned too, so the second round must read the state again.
         added(hospitals)
         every = list(held.after(None))
         while held._ledger.history_from < held._ledger.head.height:
