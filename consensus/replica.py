@@ -9,6 +9,7 @@ from consensus.engine import (
     Broadcast,
     CancelTimer,
     CatchUp,
+    Deliver,
     Drafted,
     Effect,
     Event,
@@ -439,10 +440,11 @@ def on_executed(state: ReplicaState[SlotT], digest: bytes, result: bytes) -> Non
         state.slot.executed = (digest, result)
 
 
-def decided_block(state: ReplicaState[SlotT]) -> tuple[Block, Certificate] | None:
-    """Return the block that a quorum of COMMITs has decided, once it was executed here with the same result.
+def deliver_decided(state: ReplicaState[SlotT]) -> tuple[Certificate, int | None] | None:
+    """Deliver the block that a quorum of COMMITs has decided, once it was executed here with the same result.
 
-    If this replica lacks the block, ask the host to catch up.
+    Return its certificate, and the milliseconds since it was adopted. If this replica lacks the block, ask the host to
+    catch up.
     """
     slot = state.slot
     if slot.decided is None:
@@ -462,7 +464,8 @@ def decided_block(state: ReplicaState[SlotT]) -> tuple[Block, Certificate] | Non
     if slot.executed[1] != certificate.result:
         state.halt(f"executing block {certificate.height} gave another result here than a quorum of members got")
         return None
-    return block, certificate
+    state.effects.append(Deliver(block.header, block.leaves, certificate, slot.commit_token))
+    return certificate, None if slot.adopted_ms is None else state.now_ms - slot.adopted_ms
 
 
 # --- Starting ---------------------------------------------------------------------------------------------------------

@@ -13,7 +13,6 @@ from consensus.engine import (
     Advanced,
     Check,
     Checked,
-    Deliver,
     Draft,
     Drafted,
     Event,
@@ -68,7 +67,7 @@ from consensus.replica import (
     CommittedBlock,
     PendingCheck,
     Replica,
-    decided_block,
+    deliver_decided,
     execute,
     header_objection,
     on_drafted,
@@ -381,14 +380,10 @@ def commit(state: State) -> None:
 
 def decide(state: State) -> bool:
     """Commit the block that a quorum of COMMITs names, if our result is the same. Return True if it was committed."""
-    decided = decided_block(state)
-    if decided is None:
-        return False
-    block, certificate = decided
-    latency_ms = None if state.slot.adopted_ms is None else state.now_ms - state.slot.adopted_ms
-    state.effects.append(Deliver(block.header, block.leaves, certificate, state.slot.commit_token))
-    finish_height(state, certificate, latency_ms)
-    return True
+    delivered = deliver_decided(state)
+    if delivered is not None:
+        finish_height(state, *delivered)
+    return delivered is not None
 
 
 def finish_height(state: State, certificate: Certificate, latency_ms: int | None = None) -> None:

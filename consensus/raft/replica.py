@@ -11,7 +11,6 @@ from consensus.engine import (
     Checked,
     Confirm,
     Confirmed,
-    Deliver,
     Draft,
     Drafted,
     Event,
@@ -62,7 +61,7 @@ from consensus.replica import (
     PendingCheck,
     Replica,
     Slot,
-    decided_block,
+    deliver_decided,
     execute,
     header_objection,
     on_drafted,
@@ -339,14 +338,10 @@ def _promise(state: State, block: Block, kind: VoteType, result: bytes = ZERO_DI
 
 def decide(state: State) -> bool:
     """Commit the block that a majority of COMMITs of one term names. Return True if a height was committed."""
-    decided = decided_block(state)
-    if decided is None:
-        return False
-    block, certificate = decided
-    latency_ms = None if state.slot.adopted_ms is None else state.now_ms - state.slot.adopted_ms
-    state.effects.append(Deliver(block.header, block.leaves, certificate, state.slot.commit_token))
-    finish_height(state, certificate, latency_ms)
-    return True
+    delivered = deliver_decided(state)
+    if delivered is not None:
+        finish_height(state, *delivered)
+    return delivered is not None
 
 
 def finish_height(state: State, certificate: Certificate, latency_ms: int | None = None) -> None:
