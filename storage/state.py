@@ -495,7 +495,7 @@ _HEAD = struct.Struct("<32sIH")
 _HEAD_BYTES = _HEAD.size
 _UNIT_BYTES = 64
 _UNITS_MAX = 1 << 32
-_SMALL_BYTES = 1 << 20  # A small state uses no more of each reserved memory, and should not pay for a huge page.
+_SMALL_BYTES = 1 << 20  # Reserved memory begins with small pages, which are enough for the subtrees of a small state.
 T = TypeVar("T")
 
 
