@@ -368,6 +368,7 @@ def test_who_was_away_during_a_recall_puts_packs_aside_when_it_is_back_and_only_
     async def clear() -> None:
         south = partners.houses["south"]
         await until(lambda: len(south.cases.waiting()) == 1)
+        await all_is_done()  # A node that stops before it has noted its answer gives it again.
         case = parse_typed_id("q", south.cases.waiting()[0]["quarantine"])
         await partners.settled(south.counter.resolve(case, "cleared"))
 
