@@ -12,7 +12,19 @@ SWITCH_S = 0.0005
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
-_limiter = trio.CapacityLimiter(THREADS_MAX)
+_limiter: trio.lowlevel.RunVar[trio.CapacityLimiter] = trio.lowlevel.RunVar("disk threads")
+
+
+def limiter() -> trio.CapacityLimiter:
+    """Return what limits the threads of this run.
+
+    A node restarts within its process. A thread that hangs beyond the end of a run never gives its place back.
+    """
+    try:
+        return _limiter.get()
+    except LookupError:
+        _limiter.set(trio.CapacityLimiter(THREADS_MAX))
+        return _limiter.get()
 
 
 def share_interpreter() -> None:
@@ -29,5 +41,5 @@ async def in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments,
     With ``reads_only``, a cancelled caller does not wait for the end of the call. So a node can stop at once.
     """
     return await trio.to_thread.run_sync(  # type: ignore[call-arg]  # The types are of an older trio.
-        function, *arguments, limiter=_limiter, abandon_on_cancel=reads_only
+        function, *arguments, limiter=limiter(), abandon_on_cancel=reads_only
     )

@@ -70,9 +70,9 @@ async def all_is_done() -> None:
     """Wait until no task has anything to do, and no thread works for one: a disk may take its time."""
     is_busy = True
     while is_busy:
-        is_busy = threads._limiter.borrowed_tokens > 0
+        is_busy = threads.limiter().borrowed_tokens > 0
         await trio.testing.wait_all_tasks_blocked(0.05)
-        is_busy = is_busy or threads._limiter.borrowed_tokens > 0
+        is_busy = is_busy or threads.limiter().borrowed_tokens > 0
 
 
 class LiveChain(World):
