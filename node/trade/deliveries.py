@@ -14,6 +14,7 @@ import trio
 from node.contracts.entries import acts_for, present_name
 from node.custody.custodian import CommitFeed, Peers, PeerUnreachableError
 from node.trade.book import DELIVERY, Book, Delivery, Earlier, Outgoing, Stock, runs_of
+from node.trade.serials import Lists
 from storage.ledger import Ledger
 from storage.schema.block import Event
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value, encode
@@ -77,7 +78,7 @@ class Deliveries:
     """Sends messages to partners, and handles theirs."""
 
     def __init__(
-        self, member: str, ledger: Ledger, commits: CommitFeed, book: Book, stock: Stock, peers: Peers
+        self, member: str, ledger: Ledger, commits: CommitFeed, book: Book, stock: Stock, lists: Lists, peers: Peers
     ) -> None:
         """Send and receive messages as ``member``."""
         self._member = member
@@ -85,6 +86,7 @@ class Deliveries:
         self._commits = commits
         self._book = book
         self._stock = stock
+        self._lists = lists
         self._peers = peers
         self._sending = trio.Lock()
 
@@ -110,7 +112,9 @@ class Deliveries:
         ):
             log.warning("%s announced a shipment that the ledger does not know so", peer)
             return b""
-        await trio.to_thread.run_sync(self._note, delivery)
+        inside = await trio.to_thread.run_sync(lambda: list(self._stock.inside([delivery.shipment])))
+        await self._lists.learn_from(peer, {stock.series for _, holding in inside for stock in holding.stock})
+        await trio.to_thread.run_sync(self._note, delivery, inside)
         return DONE
 
     async def _arrived(self, shipment: bytes) -> HoldingEntry | None:
@@ -122,10 +126,10 @@ class Deliveries:
                     break
         return HOLDINGS.get(self._ledger.state, shipment)
 
-    def _note(self, delivery: Delivery) -> None:
+    def _note(self, delivery: Delivery, inside: Iterable[tuple[bytes, HoldingEntry]]) -> None:
         lineage = [delivery.shipment, *(each.shipment for each in delivery.lineage)]
         labels = {label.holding: label.sscc for label in delivery.labels}
-        for holding, entry in self._stock.inside([delivery.shipment]):
+        for holding, entry in inside:
             series = [stock.series for stock in entry.stock]
             self._book.note_holding(holding, series, lineage, labels.get(holding))
         # Note the terms last: from then on the shipment can be received, and receiving needs the holdings.

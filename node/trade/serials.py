@@ -15,6 +15,7 @@ import trio
 from msgspec import json
 
 from node.contracts.entries import MEMBER_NAMES, present_name
+from node.contracts.product import lot_of
 from node.custody.custodian import Custodian, Peers, PeerUnreachableError
 from node.execution.includable import Submit
 from storage.database import HistoryError
@@ -262,8 +263,9 @@ class Lists:
                 await self._wake.wait()
             self._wake = trio.Event()
             for gtin in tuple(self._wanted):
-                if await self.learn(gtin):
-                    self._wanted.pop(gtin, None)
+                del self._wanted[gtin]  # A commission may come meanwhile, and want it again.
+                if not await self.learn(gtin):
+                    self._wanted[gtin] = None
 
     async def learn(self, gtin: str) -> bool:
         """Fetch all missing lists of a product; False if nobody can send one of them now."""
@@ -293,14 +295,27 @@ class Lists:
             name for name in MEMBER_NAMES.get(self._ledger.state) if name not in (event.member, self._custodian.member)
         ]
         for member in dict.fromkeys((present_name(event.member, self._ledger.state), *others)):
-            if member != self._custodian.member and await self._fetch_from(member, event, series):
+            if member != self._custodian.member and await self._fetch_from(member, event.series, series):
                 return True
         log.warning("nobody gives the serial numbers of %s, lot %s", event.gtin, event.lot)
         return False
 
-    async def _fetch_from(self, member: str, event: UnitsCommissioned, series: SeriesEntry) -> bool:
+    async def learn_from(self, member: str, shipped: Iterable[bytes]) -> None:
+        """Fetch the missing lists of some series from the member that has shipped their packs.
+
+        This node may have been stopped before it had them, or may lack the blocks that commissioned them.
+        """
+        for each in shipped:
+            series = SERIES.get(self._ledger.state, each)
+            if series is None or self._serials.has(each):
+                continue
+            if member == self._custodian.member or not await self._fetch_from(member, each, series):
+                self.want(lot_of(series, self._ledger.state).gtin)
+
+    async def _fetch_from(self, member: str, series_id: bytes, series: SeriesEntry) -> bool:
+        lot = lot_of(series, self._ledger.state)
         try:
-            packed = await self._peers.request(member, LIST_SERVICE, event.series, LIST_TIMEOUT_S)
+            packed = await self._peers.request(member, LIST_SERVICE, series_id, LIST_TIMEOUT_S)
         except PeerUnreachableError:
             return False
         if not packed:
@@ -310,9 +325,9 @@ class Lists:
         except DecodeError:
             serials = ()
         if len(serials) != series.count or await trio.to_thread.run_sync(root_of, serials) != series.root:
-            log.warning("%s gave another list than was commissioned as lot %s of %s", member, event.lot, event.gtin)
+            log.warning("%s gave another list than was commissioned as lot %s of %s", member, lot.lot, lot.gtin)
             return False
-        await self.keep(event.series, event.gtin, serials)
+        await self.keep(series_id, lot.gtin, serials)
         return True
 
     async def keep(self, series: bytes, gtin: str, serials: tuple[str, ...]) -> None:

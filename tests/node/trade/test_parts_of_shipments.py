@@ -48,6 +48,22 @@ def stock(house: House) -> int:
     return sum(lot["packs"] for lot in house.inventory.held()["lots"])
 
 
+def test_who_missed_the_list_of_serial_numbers_gets_it_with_the_shipment(traders: Traders) -> None:
+    traders.leave("south")
+    traders.run(lambda: traders.commission(SERIALS))
+    traders.come_back("south")
+    south = traders.houses["south"]
+    assert south.serials.series() == []
+
+    async def story() -> None:
+        shipment = await traders.ship("north", "south", packs(SERIALS[:5]), [])
+        accepted(traders, await south.answers.receive(shipment, south.answers.inside(shipment, packs(SERIALS[:2]), [])))
+
+    traders.run(story)
+
+    assert stock(south) == 2
+
+
 def test_a_part_is_received_and_the_rest_stays_on_its_way_or_goes_back(traders: Traders) -> None:
     north, south = traders.houses["north"], traders.houses["south"]
 

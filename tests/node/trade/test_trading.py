@@ -2,11 +2,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import trio
 
 from node.keys.did import encode_did
 from node.trade.acts import Agreement
 from node.trade.book import Pack, TradeError
 from node.trade.house import House
+from node.trade.serials import LIST_SERVICE
 from storage.schema.product import lot_id
 from storage.schema.product_state import SERIES, verify_product_proof
 from tests.support.served import until
@@ -404,6 +406,30 @@ def test_a_delivery_waits_until_its_receiver_is_there(traders: Traders) -> None:
     traders.run(story)
 
     assert north.stock.find(north.stock.unit(Pack(GTIN, SERIALS[0]))) is None
+
+
+def test_a_lot_that_is_commissioned_while_a_list_is_fetched_gets_its_list_fetched_too(traders: Traders) -> None:
+    north, south = traders.houses["north"], traders.houses["south"]
+    is_asked, may_answer = trio.Event(), trio.Event()
+
+    async def answer_late(peer: str, series: bytes) -> bytes:
+        if peer == "south":
+            is_asked.set()
+            await may_answer.wait()
+        return await north.lists.on_list_request(peer, series)
+
+    north.services = {**north.services, LIST_SERVICE: answer_late}
+
+    async def story() -> None:
+        await traders.commission(SERIALS[:4])
+        await is_asked.wait()
+        await traders.commission(SERIALS[4:8], "B-1")
+        may_answer.set()
+        await until(lambda: len(south.serials.series()) == 2)
+
+    traders.run(story)
+
+    assert south.stock.unit(Pack(GTIN, SERIALS[7], "B-1")).number == 3
 
 
 def test_a_serial_number_that_two_lots_share_is_exposed_by_whoever_has_both_lists(traders: Traders) -> None:
