@@ -72,3 +72,9 @@ def drop(ledger: Ledger) -> None:
     transactions = [decode_transaction(envelope) for envelope in ledger.block(height).envelopes]
     outcomes = [OUTCOME.decode(outcome) for outcome in ledger.outcomes(height)]
     drop_lowest(ledger, transactions, trail_of(transactions, outcomes))
+
+
+def drop_old_blocks(ledger: Ledger) -> None:
+    """Prune all blocks but the newest."""
+    while ledger.history_from < ledger.head.height:
+        drop(ledger)

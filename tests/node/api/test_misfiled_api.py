@@ -13,6 +13,7 @@ from node.contracts.policy import UNDATED
 from node.custody.deposits import About
 from node.keys.did import encode_did
 from storage.schema.codec import parse_typed_id, typed_id
+from tests.support.arrivals import drop_old_blocks
 from tests.support.hospitals import change_byte, content_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.served import operating, services_of
@@ -249,3 +250,13 @@ async def test_a_later_export_corrects_the_newest_version_of_a_corrected_record(
 
     assert (await imported(version(1)))["record"] == corrected
     assert (await imported(version(2, status="amended")))["amends"] == corrected
+
+
+async def test_a_misfiled_record_is_listed_although_its_block_is_not_stored(
+    chain: LiveChain, north: MemberNode, client: httpx.AsyncClient
+) -> None:
+    record = await stored(north, PCR, "document")
+    chain.register(Actor("later"))
+    drop_old_blocks(chain.kept)
+
+    assert [each["record"] for each in await listed(client)] == [record]

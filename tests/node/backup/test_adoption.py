@@ -32,6 +32,7 @@ from node.runtime.adoptions import Adoptions
 from storage.schema.codec import encode
 from storage.schema.record import RequestErasure
 from storage.schema.signatures import sign
+from tests.support.arrivals import drop_old_blocks
 from tests.support.backed_up import NOW, ignored
 from tests.support.council import merge
 from tests.support.hospitals import BEN, CONTENT, PIA, Hospitals, blob_of, content_of, erasing, read
@@ -261,3 +262,20 @@ def test_the_successors_node_signs_for_old_staff_under_their_old_payer(merger: M
     payers = [payer_for(east, keys, merger.chain.kept.state) for keys in ([nora.key], [nora.key, east.service_key])]
 
     assert payers == ["north", "east"]
+
+
+async def test_a_successor_without_old_blocks_lists_the_records_and_adopts_their_links(merger: Merger) -> None:
+    about = About(patient=PIA.key, categories=("laboratory",))
+    part = (await merger.north.deposits.take(content_of(b"a part"), about)).record
+    await merger.north.wholes.add(PIA.key, {(merger.record, part)})
+    merger.back_up()
+    merger.chain.register(PAT, "east")
+    drop_old_blocks(merger.chain.kept)
+    assert list(merger.east.held.after(None)) == []
+
+    merger.vote()
+    merger.adopt()
+
+    assert await merger.take_in() == []
+    assert list(merger.east.held.after(None)) == sorted((merger.record, part))
+    assert load_links(merger.east.data_keys, PIA.key).all == {(merger.record, part)}

@@ -7,10 +7,14 @@ from pathlib import Path
 import pytest
 import trio
 
+from node.backup.sets import restored_file
+from node.config import Home
 from node.custody.deposits import About
 from node.custody.held_records import Findings
-from tests.support.arrivals import drop
+from node.runtime.status import DutyWatch
+from tests.support.arrivals import drop_old_blocks
 from tests.support.hospitals import PIA, Hospitals, change_byte, content_of
+from tests.support.served import until
 
 
 def added(hospitals: Hospitals) -> bytes:
@@ -63,8 +67,7 @@ def test_a_lost_record_is_found_although_its_block_is_not_stored(hospitals: Hosp
         added(hospitals)  # Its block is pruned too, so the second round must read the state again.
         added(hospitals)
         every = list(held.after(None))
-        while held._ledger.history_from < held._ledger.head.height:
-            drop(held._ledger)
+        drop_old_blocks(hospitals.chain.kept)
 
         findings = found(hospitals)
 
@@ -122,3 +125,22 @@ def test_a_backup_that_is_damaged_itself_takes_the_place_of_nothing(hospitals: H
     assert [each.record for each in findings.damaged] == [record]
     assert findings.restored == ()
     assert path.read_bytes() == before
+
+
+def test_a_restored_node_counts_a_missing_record_although_its_block_is_not_stored(hospitals: Hospitals) -> None:
+    old, home = added(hospitals), Home(hospitals.north.folder)
+    lose_the_blob(hospitals, old)
+    added(hospitals)
+    drop_old_blocks(hospitals.chain.kept)
+    restored_file(home).touch()
+    watch = DutyWatch(home, "north", hospitals.north.held)
+
+    async def count() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch.count_missing, hospitals.north.checked)
+            await until(lambda: bool(watch.missing) or not restored_file(home).exists())
+            nursery.cancel_scope.cancel()
+
+    trio.run(count)
+
+    assert watch.missing == [old]
