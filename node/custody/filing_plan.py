@@ -75,6 +75,8 @@ AGAIN_S = 60.0
 _RECORDS_MAX = 1 << 40
 _PER_TURN = 20
 _POINTER, _ALL_READ = b"record called ", b"all records have their facts"
+_COMPLETE = b"\x02"
+"""The value under ``_ALL_READ``. Release 0.5.0 stored 1, also if it had skipped the records of missing blocks."""
 
 Key = tuple[str, ...]
 
@@ -265,14 +267,14 @@ class KnownRecords:
                 await trio.sleep(AGAIN_S)
 
     async def _read_all(self, on_patient: Callable[[bytes], Awaitable[None]]) -> None:
-        if await in_thread(self.data_keys.find_known, _ALL_READ):
+        if await in_thread(self.data_keys.find_known, _ALL_READ) == _COMPLETE:
             return
         records, patients = self._held.after(None), set[bytes]()
         while await in_thread(self._read_old, records, patients, reads_only=True):
             pass
         for patient in patients:
             await on_patient(patient)
-        await in_thread(self.data_keys.keep_known, _ALL_READ, b"\x01")
+        await in_thread(self.data_keys.keep_known, _ALL_READ, _COMPLETE)
 
     def _read_old(self, records: Iterator[bytes], patients: set[bytes]) -> bool:
         """Read some records, and add the patients of old ones to ``patients``. Return False after the last record."""

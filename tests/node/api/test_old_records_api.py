@@ -16,6 +16,7 @@ from node.custody.mixups import link_old_records
 from node.fhir.facts import RECORD_URN
 from storage.schema.codec import parse_typed_id, typed_id
 from storage.schema.record import RequestErasure
+from tests.support.arrivals import drop_old_blocks
 from tests.support.deliveries import Json, Play, hospital
 from tests.support.hospitals import content_of
 from tests.support.served import services_of
@@ -98,6 +99,22 @@ async def test_the_background_pass_keeps_old_records_erased_and_shuts_parts_toge
     erase(play, other)
 
     assert (await deliver(play, potassium(9, 4)))["code"] == "record.erased"
+    assert load_links(play.node.data_keys, ADA.key).all == {(parse_typed_id("r", report), parse_typed_id("r", result))}
+
+
+async def test_the_background_pass_runs_again_if_an_earlier_release_may_have_skipped_records(
+    play: Play, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    result = await old(play, potassium(8, 7.9, id="k1"))
+    report = await old(play, {"resourceType": "DiagnosticReport", "result": [{"reference": RECORD_URN + result}]})
+    await old(play, potassium(9, 4))
+    drop_old_blocks(play.chain.kept)
+    play.node.data_keys.keep_known(b"all records have their facts", b"\x01")
+
+    await link_old_records(services_of(play.node, play.chain).filing)
+    monkeypatch.setattr(play.node.held, "after", lambda _: pytest.fail("the pass runs only once"))
+    await link_old_records(services_of(play.node, play.chain).filing)
+
     assert load_links(play.node.data_keys, ADA.key).all == {(parse_typed_id("r", report), parse_typed_id("r", result))}
 
 
