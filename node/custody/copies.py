@@ -5,6 +5,7 @@ key. Before it sends anything, a member checks this on its own ledger.
 """
 
 import logging
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Annotated, NamedTuple, TypeVar
 
@@ -210,6 +211,8 @@ class Copies:
         self._data_keys = data_keys
         self._peers = peers
         self.wholes = wholes
+        self.on_kept: Callable[[bytes, RecordEntry], None] = lambda _record, _entry: None
+        """Gets each record that has arrived completely."""
         self._fetching = trio.Lock()
         self._arrivals: dict[bytes, _Arrival] = {}
         # By record: the members that sent wrong content, with the error.
@@ -440,7 +443,7 @@ class Copies:
             await in_thread(self._data_keys.keep, record, DataKey(arrival.data_key, location.blob, 0, location))
             # If the patient has asked for the erasure meanwhile, or has taken the copy back, remove it again.
             try:
-                self._held(record, self._custodian.member)
+                self.on_kept(record, self._held(record, self._custodian.member).entry)
             except CopyError:
                 await in_thread(destroy, self._vault, self._data_keys, record)
                 raise

@@ -75,6 +75,8 @@ class Retention(NamedTuple):
 class HeldCopies(Protocol):
     """The copies at this member (``node.custody.copies``)."""
 
+    on_kept: Callable[[bytes, RecordEntry], None]
+
     async def abandon(self, record: bytes) -> None:
         """Remove the part of a copy that is being fetched."""
 
@@ -176,6 +178,9 @@ class Erasures:
         Raises:
             VaultUnreachableError, VaultFullError: a disk is not mounted, or a key cannot be destroyed; call it later.
         """
+        if self.copies:
+            # A copy may arrive after a restart. Then neither its block nor the list of keys tells of it.
+            self.copies.on_kept = self._note_copy
         # Wait, because a restored or new ledger may not have the newest requests and confirmations yet.
         await self._reach_others()
         await self._destroy_restored()

@@ -92,6 +92,14 @@ async def test_a_copy_is_destroyed_with_a_line_and_the_record_stays(sharing: Sha
     assert await sharing.south.reader.fetch_key(sharing.permit())
 
 
+async def test_a_copy_that_arrives_after_a_restart_is_destroyed_when_its_consent_ends(sharing: Sharing) -> None:
+    async with sharing.east_runs():
+        await whole(sharing, sharing.east)
+        sharing.ends("revoke")
+
+    assert sharing.east.files() == []
+
+
 async def test_a_copy_stays_until_the_last_consent_for_it_has_expired(sharing: Sharing) -> None:
     await whole(sharing, sharing.east)
     sharing.share(period=Period(None, sharing.chain.time_s + DAY_S))
