@@ -45,7 +45,7 @@ from node.contracts.record_state import (
     own_holders,
     serving_members,
 )
-from node.custody.custodian import Custodian, Peers, PeerUnreachableError
+from node.custody.custodian import Custodian, Peers, PeerUnreachableError, PendingPatients
 from node.custody.encryption import BlobError, Location, SealError, decrypt_stream, sealed_size_bytes
 from node.custody.labels import CHAIN_LENGTH_MAX, group_tags, marks_to_cover, suspected_tags
 from node.custody.threads import in_thread
@@ -422,6 +422,7 @@ class Wholes:
         self._fetched: dict[bytes, _Fetched] = {}
         # Patients whose links may have changed, with the attempts that are left to fetch them.
         self._changed: dict[bytes, int] = {}
+        self._failed = PendingPatients(data_keys, b"patients with missing links")
         self._wake = trio.Event()
 
     async def link(self, patient: bytes, parts: Mapping[bytes, Iterable[bytes]]) -> None:
@@ -570,12 +571,15 @@ class Wholes:
 
     async def fetch_changed(self) -> None:
         """Fetch the links of the noted patients of whom this member holds a record. Retry later those that fail."""
-        changed, self._changed = self._changed, {}
+        before_restart = dict.fromkeys(await self._failed.load(), FETCH_ATTEMPTS)
+        changed, self._changed, failed = before_restart | self._changed, {}, list[bytes]()
         if not changed:
             return
         for patient in await in_thread(lambda: list(filter(self._follows, changed)), reads_only=True):
             if not await self._fetch(patient) and changed[patient] > 1:
                 self._changed.setdefault(patient, changed[patient] - 1)
+                failed.append(patient)
+        await self._failed.store(failed)
 
     def _follows(self, patient: bytes) -> bool:
         # Copies and corrections need a grant for more than reading. Few patients have one, and this check is cheap.

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from node.custody.deposits import About
-from node.custody.held_records import WHOLES, WholesRequest, load_links
+from node.custody.held_records import WHOLES, Wholes, WholesRequest, load_links
 from node.keys.did import encode_did
 from storage.schema.access import RequestAccess
 from storage.schema.codec import encode, parse_typed_id, typed_id
@@ -92,6 +92,20 @@ async def test_a_copy_is_shut_with_its_whole_while_the_custodian_is_offline(
 
     assert before
     assert not await is_served(hospitals, hospitals.record)
+
+
+async def test_links_that_were_not_fetched_before_a_restart_are_fetched_after_it(hospitals: Hospitals) -> None:
+    east = hospitals.east
+    await copied(hospitals, east)
+    report = await deposit(hospitals, "laboratory")
+    await hospitals.north.wholes.link(PIA.key, {report: [hospitals.record]})
+    del east.peers.nodes["north"]
+    await east.wholes.fetch_changed()
+
+    east.peers.nodes["north"] = hospitals.north
+    await Wholes("east", hospitals.chain.kept, east.data_keys, east.peers, east.gatekeeper.catch_up).fetch_changed()
+
+    assert load_links(east.data_keys, PIA.key).all == {(report, hospitals.record)}
 
 
 async def test_a_correction_by_another_member_is_shut_with_the_whole(hospitals: Hospitals) -> None:
