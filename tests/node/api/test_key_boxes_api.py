@@ -7,15 +7,16 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
+import trio
 
 from node.custody import key_boxes
-from node.custody.key_boxes import BoxList, KeyBox, KeyBoxError
+from node.custody.key_boxes import BoxList, KeyBox, KeyBoxError, Newcomers
 from node.keys.did import encode_did
 from storage.schema.codec import encode
 from storage.schema.people import ChooseMember, RotateKey
 from storage.schema.signatures import sign
 from tests.support.council import vote_out
-from tests.support.live_node import LiveChain, MemberNode
+from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.served import services_of
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
@@ -260,4 +261,31 @@ async def test_boxes_follow_a_patient_to_the_hospital_that_they_choose(tmp_path:
 
     assert (moved, is_copied) == (["sheet"] * 3, True)
     assert await hospitals.found("sheet") == ["sheet" if has_left else "removed", "removed", "removed"]
+    chain.close()
+
+
+async def test_boxes_follow_a_patient_after_a_restart_if_the_earlier_hospital_was_offline(tmp_path: Path) -> None:
+    hospitals = Hospitals(chain := LiveChain(tmp_path, version=3), tmp_path)
+    await hospitals.connect()
+    await hospitals.keep(box("sheet"))
+    choice = chain.sign("identity.choose_member", ChooseMember(None), [PIA, service("east")], "east")
+    outcomes = [encode(each) for each in chain.order(choice)]
+
+    async def run_east(*reached: str, has_block: bool = False) -> MemberNode:
+        east = MemberNode("east", tmp_path / "east", chain)
+        east.peers.nodes = {name: hospitals.nodes[name] for name in reached}
+        newcomers = Newcomers("east", east.labels, east.key_boxes)
+        if has_block:
+            newcomers.on_block([choice], outcomes)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(newcomers.run)
+            await all_is_done()
+            nursery.cancel_scope.cancel()
+        return east
+
+    await run_east(has_block=True)
+    east = await run_east("north")
+
+    assert await east.key_boxes.find(place("sheet")) == b"sheet"
+    assert await east.labels.newcomers.load() == set()
     chain.close()
