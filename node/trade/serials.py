@@ -30,7 +30,7 @@ from storage.schema.product import (
     UnitsCommissioned,
     product_id,
 )
-from storage.schema.product_state import SERIES, SeriesEntry, holds
+from storage.schema.product_state import SERIES, LotEntry, SeriesEntry, holds
 from storage.sqlite import open_file
 
 log = logging.getLogger("caretrace.trade")
@@ -291,11 +291,12 @@ class Lists:
     async def _fetch(self, event: UnitsCommissioned) -> bool:
         series = SERIES.get(self._ledger.state, event.series)
         assert series is not None, "_commissions has left out series that were undone"
+        lot = lot_of(series, self._ledger.state)  # Its maker may undo or correct it while a member is asked.
         others = [
             name for name in MEMBER_NAMES.get(self._ledger.state) if name not in (event.member, self._custodian.member)
         ]
         for member in dict.fromkeys((present_name(event.member, self._ledger.state), *others)):
-            if member != self._custodian.member and await self._fetch_from(member, event.series, series):
+            if member != self._custodian.member and await self._fetch_from(member, event.series, series, lot):
                 return True
         log.warning("nobody gives the serial numbers of %s, lot %s", event.gtin, event.lot)
         return False
@@ -309,11 +310,11 @@ class Lists:
             series = SERIES.get(self._ledger.state, each)
             if series is None or self._serials.has(each):
                 continue
-            if member == self._custodian.member or not await self._fetch_from(member, each, series):
-                self.want(lot_of(series, self._ledger.state).gtin)
+            lot = lot_of(series, self._ledger.state)
+            if member == self._custodian.member or not await self._fetch_from(member, each, series, lot):
+                self.want(lot.gtin)
 
-    async def _fetch_from(self, member: str, series_id: bytes, series: SeriesEntry) -> bool:
-        lot = lot_of(series, self._ledger.state)
+    async def _fetch_from(self, member: str, series_id: bytes, series: SeriesEntry, lot: LotEntry) -> bool:
         try:
             packed = await self._peers.request(member, LIST_SERVICE, series_id, LIST_TIMEOUT_S)
         except PeerUnreachableError:

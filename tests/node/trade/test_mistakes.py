@@ -4,9 +4,12 @@ from collections.abc import Awaitable, Iterator
 from pathlib import Path
 
 import pytest
+import trio
 
 from node.trade.book import Pack, TradeError
 from node.trade.house import House
+from node.trade.serials import LIST_SERVICE
+from tests.support.served import until
 from tests.support.small_ledger import Actor
 from tests.support.story import DAY_S
 from tests.support.supply import GTIN, LOT
@@ -88,6 +91,30 @@ def test_a_maker_undoes_a_commission_and_uses_the_serial_numbers_again(traders: 
         assert (await verdict(west, 0), await verdict(north, 0)) == ("genuine", "genuine")
         await traders.settled(north.counter.dispense(Pack(GTIN, SERIALS[0], LOT), PIA.key))
         assert await refusal(north.mistakes.uncommission(Pack(GTIN, "Serial;Lot"))) == "product.no_series"
+
+    traders.run(story)
+
+
+def test_a_node_goes_on_if_a_commission_is_undone_while_it_asks_for_the_list(traders: Traders) -> None:
+    north, south = traders.houses["north"], traders.houses["south"]
+    is_asked, is_undone = trio.Event(), trio.Event()
+
+    async def answer_late(peer: str, series: bytes) -> bytes:
+        if peer == "south" and not is_undone.is_set():
+            is_asked.set()
+            await is_undone.wait()
+            return b""
+        return await north.lists.on_list_request(peer, series)
+
+    north.services = {**north.services, LIST_SERVICE: answer_late}
+
+    async def story() -> None:
+        await traders.commission(SERIALS[:4])
+        await is_asked.wait()
+        await traders.settled(north.mistakes.uncommission(Pack(GTIN, SERIALS[0])))
+        is_undone.set()
+        await traders.commission(SERIALS[4:], "B-1")
+        await until(lambda: bool(south.serials.find(GTIN, SERIALS[4])))
 
     traders.run(story)
 
