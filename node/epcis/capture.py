@@ -47,6 +47,7 @@ from node.trade.sending import Done, Settlement
 from storage.database import HistoryError
 from storage.ledger import Ledger
 from storage.schema.gs1 import Gs1Error
+from storage.schema.product import LotRecalled
 
 log = logging.getLogger("caretrace.epcis")
 
@@ -67,7 +68,7 @@ class Capture:
         self.store = EventStore(path)
         parts = LedgerParts(trade, ledger, self.store)
         remade = RemadePacks(trade, ledger, self.store)
-        trade.recalls.listeners.append(remade.on_recall)
+        trade.recalls.listeners.append(self._on_recall)
         self._tools = Tools(
             acts=Acts(trade, ledger),
             parts=parts,
@@ -78,6 +79,7 @@ class Capture:
             wall_ms=wall_ms,
         )
         self._jobs: dict[str, Json] = {}
+        self._recalls_during: dict[DocumentRun, list[LotRecalled]] = {}
         self._send, self._waiting = trio.open_memory_channel[tuple[str, Document]](JOBS_WAITING_MAX)
 
     def close(self) -> None:
@@ -137,7 +139,21 @@ class Capture:
 
     async def take(self, document: Document, job: Json, *, stops: bool = False) -> list[Json]:
         """Capture a document's events now, and return the result of each; see ``DocumentRun``."""
-        return await DocumentRun(document, self._tools, job).run(stops=stops)
+        run = DocumentRun(document, self._tools, job)
+        self._recalls_during[run] = recalls = list[LotRecalled]()
+        try:
+            results = await run.run(stops=stops)
+        finally:
+            del self._recalls_during[run]
+        # The first answer to these recalls could not see the events that were not stored yet.
+        for event in recalls:
+            await self._tools.remade.on_recall(event)
+        return results
+
+    async def _on_recall(self, event: LotRecalled) -> None:
+        for recalls in self._recalls_during.values():
+            recalls.append(event)
+        await self._tools.remade.on_recall(event)
 
 
 # --- One document -----------------------------------------------------------------------------------------------------

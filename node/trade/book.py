@@ -401,6 +401,10 @@ class Book:
         query = "SELECT series FROM places UNION SELECT series FROM patients UNION SELECT series FROM parts"
         return [row[0] for row in self._rows(query)]
 
+    def ended_series(self) -> list[bytes]:
+        """Return each series whose units this member has taken out of use, for example to make other packs."""
+        return [row[0] for row in self._rows("SELECT DISTINCT series FROM endings")]
+
     def note_report(self, lot: bytes, member: str, report: bytes) -> None:
         """Note how much of a recalled lot a member reports. The newest report counts."""
         self._write("INSERT OR REPLACE INTO reports VALUES (?, ?, ?)", [(lot, member, report)])

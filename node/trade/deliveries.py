@@ -208,7 +208,7 @@ class Deliveries:
         """
         state, now_s = self._ledger.state, self._ledger.head.header.time_ms // 1000
         by_lot = {lot: list[bytes]() for lot in self._book.reported_lots()}
-        for series in self._book.series():
+        for series in sorted({*self._book.series(), *self._book.ended_series(), *self._book.implanted_series()}):
             if (entry := SERIES.get(state, series)) is not None:
                 by_lot.setdefault(entry.lot, []).append(series)
         recalls = list[tuple[LotRecalled, int]]()
@@ -313,17 +313,22 @@ class Recalls:
         self._deliveries = deliveries
         self._report_implants = report_implants
         self.listeners: list[Callable[[LotRecalled], Awaitable[None]]] = []
-        """``run`` calls these functions for each new recall."""
-        self._recalls: list[tuple[LotRecalled, int]] = []
+        """``run`` calls these functions for each new recall. It counts as answered when they have returned."""
+        self._recalls: list[LotRecalled] = []
+        self._unanswered: list[tuple[LotRecalled, int]] = []
         self._moves: list[Moved | UnitDispensed] = []
         self._is_running = False
         self._changed = trio.Event()
+        self._recalled = trio.Event()
 
     def note(self, method: str, events: Sequence[Event], time_ms: int) -> None:
         """Note the events of a committed call about products. ``run`` does the work."""
-        self._recalls += [(event, time_ms) for event in events if isinstance(event, LotRecalled)]
         for event in events:
-            if isinstance(event, UnusableDispensed):
+            if isinstance(event, LotRecalled):
+                self._recalls.append(event)
+                self._unanswered.append((event, time_ms))
+                self._recalled.set()
+            elif isinstance(event, UnusableDispensed):
                 words = "a pack of lot %s of %s was given out unchecked, and is %s: caretrace product lot"
                 log.warning(words, event.lot, event.gtin, event.reason)
         if self._is_running:  # A node without its trade folder does not run, and would keep them all.
@@ -337,12 +342,12 @@ class Recalls:
         """Handle the recalls that this node has missed, and then new ones, until cancelled."""
         head_ms, self._is_running = self._ledger.head.header.time_ms, True
         recalls = await trio.to_thread.run_sync(self._deliveries.report_again)
-        answered_ms = self._book.answered_ms
-        for event, time_ms in recalls:
-            # Earlier ones were answered before the node was away, and packs may have been cleared since.
-            if answered_ms is not None and time_ms > answered_ms:
-                await self._answer(event)
-        await trio.to_thread.run_sync(self._book.note_answered, head_ms)
+        # An answer waits for the ledger. Reports must not wait for it.
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._answer_all, recalls, head_ms)
+            nursery.start_soon(self._report_all)
+
+    async def _report_all(self) -> None:
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
@@ -351,13 +356,28 @@ class Recalls:
             if not self._recalls:
                 continue
             while self._recalls:
-                event, time_ms = self._recalls.pop(0)
+                event = self._recalls.pop(0)
                 await trio.to_thread.run_sync(self._deliveries.on_recall, event)
                 await trio.to_thread.run_sync(self._report_implants, event)
-                await self._answer(event)
-                if not self._recalls:
-                    await trio.to_thread.run_sync(self._book.note_answered, time_ms)
             await self._deliveries.send_pending()
+
+    async def _answer_all(self, earlier: Sequence[tuple[LotRecalled, int]], head_ms: int) -> None:
+        """Answer those of the recalls up to ``head_ms`` that this node has missed, and then new ones."""
+        answered_ms = self._book.answered_ms
+        for event, time_ms in earlier:
+            # Earlier ones were answered before the node was away, and packs may have been cleared since.
+            if answered_ms is not None and time_ms > answered_ms:
+                await trio.to_thread.run_sync(self._report_implants, event)
+                await self._answer(event)
+        await trio.to_thread.run_sync(self._book.note_answered, head_ms)
+        while True:
+            await self._recalled.wait()
+            self._recalled = trio.Event()
+            while self._unanswered:
+                event, time_ms = self._unanswered.pop(0)
+                await self._answer(event)
+                if not self._unanswered:
+                    await trio.to_thread.run_sync(self._book.note_answered, time_ms)
 
     async def _answer(self, event: LotRecalled) -> None:
         for answer in self.listeners:

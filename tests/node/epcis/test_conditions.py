@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
 from node.epcis.comparison import named
 from node.keys.did import encode_did
@@ -385,6 +386,102 @@ def test_who_was_away_during_a_recall_puts_packs_aside_when_it_is_back_and_only_
     partners.run(wait)
 
     assert partners.houses["south"].cases.waiting() == []
+
+
+async def recall_pack(partners: Partners, number: int) -> None:
+    await partners.houses["north"].counter.recall(GTIN, LOT, [Pack(GTIN, f"{number:04}")], 1)
+
+
+async def has_cases(partners: Partners, count: int) -> None:
+    await until(lambda: len(partners.houses["south"].cases.waiting()) == count)
+
+
+def test_packs_made_from_recalled_ones_are_put_aside_although_the_ledger_refuses_the_first_call(
+    partners: Partners, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.epcis.acts.AGAIN_S", 0)
+    chain = partners.chain
+    both = {"inputEPCList": units(range(6, 8)), "outputEPCList": [f"{SOUTHS}.0006", f"{SOUTHS}.0007"]}
+
+    async def story() -> None:
+        await delivered(partners)
+        await partners.captured("south", repackaged(6, **both))
+        chain.is_holding = True
+        await recall_pack(partners, 6)
+        chain.order_held()
+        await until(lambda: bool(chain.held))
+        late, chain.held, chain.is_holding = chain.held, [], False
+        await partners.houses["south"].counter.put_aside([Pack(SOUTHS_GTIN, "0006")], "suspect")
+        assert [outcome.code for outcome in chain.order(*late)] == ["product.quarantined"]
+        await has_cases(partners, 2)
+        assert not await is_souths(partners, 7)
+
+    partners.run(story)
+
+
+def test_a_node_that_stops_before_its_quarantine_is_committed_submits_it_again(partners: Partners) -> None:
+    chain, east = partners.chain, partners.houses["east"]
+
+    async def story() -> None:
+        await delivered(partners)
+        await partners.captured("south", repackaged(5))
+        chain.is_holding = True
+        await recall_pack(partners, 5)
+        chain.order_held()
+        await until(lambda: bool(chain.held))
+        # Reports do not wait for the quarantine.
+        await partners.houses["north"].counter.recall(GTIN, LOT, [], 1)
+        chain.order(chain.held.pop())
+        report = {"member": "south", "held": 9, "dispensed": 0}
+        await until(lambda: report in east.inventory.of_lot(lot_id(GTIN, LOT))["holders"])
+        await all_is_done()
+
+    partners.run(story)
+    partners.leave("south")
+    chain.held, chain.is_holding = [], False  # The call expires.
+    partners.come_back("south")
+
+    partners.run(lambda: has_cases(partners, 1))
+
+
+def test_a_recall_during_a_capture_puts_the_packs_aside_that_the_document_makes(
+    partners: Partners, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    south, store = partners.houses["south"], partners.captures["south"].store
+    add = store.add
+
+    async def recall() -> None:
+        await recall_pack(partners, 5)
+        await until(lambda: south.book.answered_ms == partners.chain.kept.head.header.time_ms)
+
+    def add_after_recall(*arguments: Any) -> None:
+        trio.from_thread.run(recall)
+        add(*arguments)
+
+    async def story() -> None:
+        await delivered(partners)
+        monkeypatch.setattr(store, "add", add_after_recall)
+        await partners.captured("south", repackaged(5))
+        assert not await is_souths(partners, 5)
+
+    partners.run(story)
+
+
+def test_a_node_that_has_relabelled_all_its_packs_of_a_lot_answers_a_recall_that_it_missed(partners: Partners) -> None:
+    south = partners.houses["south"]
+
+    async def supply() -> None:
+        await partners.captured("north", made(range(10)))
+        await partners.deliver("north", "south", [Pack(GTIN, "0005")], [])
+        await partners.captured("south", repackaged(5))
+        await south.verification.judge(Pack(GTIN, "0005"))  # The book now forgets where the pack was.
+
+    partners.run(supply)
+    partners.leave("south")
+    partners.run(lambda: recall_pack(partners, 5))
+    partners.come_back("south")
+
+    partners.run(lambda: has_cases(partners, 1))
 
 
 def test_a_recall_follows_packs_through_every_new_label(partners: Partners) -> None:

@@ -13,6 +13,7 @@ from node.trade.counter import IMPLANTS_SERVICE, OPENINGS
 from node.views.trail import audit
 from storage.schema.codec import encode
 from tests.support.provisions import provision
+from tests.support.served import until
 from tests.support.small_ledger import Actor
 from tests.support.supply import GTIN, LOT
 from tests.support.traders import Traders, packs
@@ -84,6 +85,28 @@ def test_a_recall_is_told_to_the_hospitals_whose_patients_have_the_device_and_to
     assert [house.implants.count_recalled() for house in (north, south, west)] == [0, 1, 1]
     assert west.implants.listed(PIA.key) == []
     assert encode_did(PIA.key) not in caplog.text
+
+
+@pytest.mark.parametrize("member", ["south", "east"], ids=["implanted", "followed"])
+def test_a_hospital_that_missed_a_recall_logs_its_recalled_implants(
+    hospitals: Hospitals, caplog: pytest.LogCaptureFixture, member: str
+) -> None:
+    hospitals.let(PIA, "south")
+    hospitals.let(PIA, "east")
+
+    async def implant() -> None:
+        await hospitals.supplied()
+        await hospitals.settled(hospitals.houses["south"].implants.implant(device(0), PIA.key))
+        await hospitals.houses["east"].implants.follow(PIA.key, "south")
+        await until(lambda: hospitals.houses[member].book.answered_ms is not None)
+
+    hospitals.run(implant)
+    hospitals.leave("south")
+    hospitals.leave("east")
+    hospitals.run(lambda: hospitals.houses["north"].counter.recall(GTIN, LOT, [], 1))
+    hospitals.come_back(member)
+
+    hospitals.run(lambda: until(lambda: "1 recalled implants of lot" in caplog.text))
 
 
 def test_no_device_is_linked_to_a_patient_who_has_not_let_the_hospital(hospitals: Hospitals) -> None:
