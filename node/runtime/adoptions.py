@@ -173,6 +173,7 @@ class _Adoption:
         await parts.mailer.subscriptions.adopt(MailStore(self._old.mail_file, parts.custodian))
         await in_thread(self._take_log)
         await in_thread(self._take_goods)
+        parts.trade.recalls.on_adoption()
         for folder in (*older, self._old.path):
             # Renamed first, so that half a backup is never taken for a whole one.
             gone = folder.with_name(f".{folder.stem}.done")

@@ -318,6 +318,7 @@ class Recalls:
         self._unanswered: list[tuple[LotRecalled, int]] = []
         self._moves: list[Moved | UnitDispensed] = []
         self._is_running = False
+        self._has_adopted = False
         self._changed = trio.Event()
         self._recalled = trio.Event()
 
@@ -338,6 +339,11 @@ class Recalls:
         if self._recalls or self._moves:
             self._changed.set()
 
+    def on_adoption(self) -> None:
+        """Note that the book now has a predecessor's goods, which may be recalled. ``run`` reports them."""
+        self._has_adopted = True
+        self._changed.set()
+
     async def run(self) -> None:
         """Handle the recalls that this node has missed, and then new ones, until cancelled."""
         head_ms, self._is_running = self._ledger.head.header.time_ms, True
@@ -351,6 +357,10 @@ class Recalls:
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
+            if self._has_adopted:
+                self._has_adopted = False
+                await trio.to_thread.run_sync(self._deliveries.report_again)
+                await self._deliveries.send_pending()
             moves, self._moves = self._moves, []
             await trio.to_thread.run_sync(self._deliveries.on_moves, moves)
             if not self._recalls:

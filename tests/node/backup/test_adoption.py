@@ -30,14 +30,19 @@ from node.own_log.lines import Access, Line
 from node.own_log.store import Complaint
 from node.runtime.adoptions import Adoptions
 from storage.schema.codec import encode
+from storage.schema.members import AssignPrefix
+from storage.schema.product import lot_id
 from storage.schema.record import RequestErasure
 from storage.schema.signatures import sign
 from tests.support.arrivals import drop_old_blocks
 from tests.support.backed_up import NOW, ignored
-from tests.support.council import merge
+from tests.support.council import merge, vote_for
 from tests.support.hospitals import BEN, CONTENT, PIA, Hospitals, blob_of, content_of, erasing, read
 from tests.support.live_node import MemberNode, all_is_done
+from tests.support.served import until
 from tests.support.small_ledger import Actor
+from tests.support.story import DAY_S
+from tests.support.supply import GTIN, LOT, PREFIX
 
 PAT, NUMBER = Actor("pat"), "urn:oid:2.999.1|4712"
 
@@ -236,6 +241,23 @@ async def test_all_that_north_kept_for_people_arrives_once_and_nobody_gets_anoth
     assert (merger.home.logins_folder / ("a" * 64)).read_bytes() == b"a kept key"
     assert (merger.home.logins_folder / "journal-2027-01.jsonl").read_bytes().split() == [b"one", b"two"]
     assert east.trade.book.seed_of(goods) == north.trade.book.seed_of(goods)
+
+
+async def test_the_successor_reports_the_recalled_packs_that_it_adopts(merger: Merger) -> None:
+    north, east, lot = merger.north.trade, merger.east.trade, lot_id(GTIN, LOT)
+    vote_for(merger.chain, AssignPrefix("north", PREFIX, True), "north", "south", "west")
+    await north.desk.commission(GTIN, LOT, merger.chain.time_s + DAY_S, ["A1", "A2"])
+    await north.counter.recall(GTIN, LOT, [], 1)
+    merger.back_up()
+    merger.adopt()
+    merger.vote()
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(east.run)
+        await until(lambda: east.book.answered_ms is not None)
+        assert await merger.take_in() == []
+        await until(lambda: {"member": "east", "held": 2, "dispensed": 0} in east.inventory.of_lot(lot)["holders"])
+        nursery.cancel_scope.cancel()
 
 
 def test_adopted_events_get_new_numbers_and_keep_their_things(tmp_path: Path) -> None:
