@@ -362,23 +362,25 @@ def test_who_was_away_during_a_recall_puts_packs_aside_when_it_is_back_and_only_
     async def supply() -> None:
         await delivered(partners)
         await partners.captured("south", repackaged(5))
+        await has_answered(partners)
 
-    async def recall() -> None:
+    async def recall() -> int:
         await partners.captured("north", object_event(**recalled, **HELD))
+        return partners.chain.kept.head.header.time_ms
 
     async def clear() -> None:
         south = partners.houses["south"]
         await until(lambda: len(south.cases.waiting()) == 1)
-        await all_is_done()  # A node that stops before it has noted its answer gives it again.
+        await has_answered(partners, recalled_ms)  # A node that stops before it has noted its answer gives it again.
         case = parse_typed_id("q", south.cases.waiting()[0]["quarantine"])
         await partners.settled(south.counter.resolve(case, "cleared"))
 
     async def wait() -> None:
-        await all_is_done()
+        await has_answered(partners, partners.chain.kept.head.header.time_ms)
 
     partners.run(supply)
     partners.leave("south")
-    partners.run(recall)
+    recalled_ms = partners.run(recall)
     partners.come_back("south")
     partners.run(clear)
     partners.leave("south")
@@ -390,6 +392,11 @@ def test_who_was_away_during_a_recall_puts_packs_aside_when_it_is_back_and_only_
 
 async def recall_pack(partners: Partners, number: int) -> None:
     await partners.houses["north"].counter.recall(GTIN, LOT, [Pack(GTIN, f"{number:04}")], 1)
+
+
+async def has_answered(partners: Partners, time_ms: int = 0, member: str = "south") -> None:
+    book = partners.houses[member].book
+    await until(lambda: book.answered_ms is not None and book.answered_ms >= time_ms)
 
 
 async def has_cases(partners: Partners, count: int) -> None:
@@ -425,6 +432,7 @@ def test_a_node_that_stops_before_its_quarantine_is_committed_submits_it_again(p
     async def story() -> None:
         await delivered(partners)
         await partners.captured("south", repackaged(5))
+        await has_answered(partners)
         chain.is_holding = True
         await recall_pack(partners, 5)
         chain.order_held()
@@ -475,6 +483,7 @@ def test_a_node_that_has_relabelled_all_its_packs_of_a_lot_answers_a_recall_that
         await partners.deliver("north", "south", [Pack(GTIN, "0005")], [])
         await partners.captured("south", repackaged(5))
         await south.verification.judge(Pack(GTIN, "0005"))  # The book now forgets where the pack was.
+        await has_answered(partners)
 
     partners.run(supply)
     partners.leave("south")
