@@ -436,10 +436,12 @@ class Book:
         return time_ms
 
     def note_answered(self, time_ms: int) -> None:
-        """Note that this member has answered all recalls up to this block time."""
+        """Note that this member has answered all recalls up to this block time. A later time stays."""
         with self._lock, self._file:
-            self._file.execute("DELETE FROM answered")
             self._file.execute("INSERT INTO answered VALUES (?)", (time_ms,))
+            self._file.execute(
+                "DELETE FROM answered WHERE rowid != (SELECT rowid FROM answered ORDER BY time_ms DESC LIMIT 1)"
+            )
 
     def send_later(self, member: str, service: str, subject: bytes, payload: bytes, not_after_s: int) -> None:
         """Store a message for a member until ``subject`` is on the ledger, which must happen before ``not_after_s``."""

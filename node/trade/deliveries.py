@@ -316,6 +316,7 @@ class Recalls:
         """``run`` calls these functions for each new recall. It counts as answered when they have returned."""
         self._recalls: list[LotRecalled] = []
         self._unanswered: list[tuple[LotRecalled, int]] = []
+        self._answered_before_ms = book.answered_ms or 0
         self._moves: list[Moved | UnitDispensed] = []
         self._is_running = False
         self._has_adopted = False
@@ -327,8 +328,10 @@ class Recalls:
         for event in events:
             if isinstance(event, LotRecalled):
                 self._recalls.append(event)
-                self._unanswered.append((event, time_ms))
-                self._recalled.set()
+                # A node with a new or older ledger executes blocks again. Packs may have been cleared since.
+                if time_ms > self._answered_before_ms:
+                    self._unanswered.append((event, time_ms))
+                    self._recalled.set()
             elif isinstance(event, UnusableDispensed):
                 words = "a pack of lot %s of %s was given out unchecked, and is %s: caretrace product lot"
                 log.warning(words, event.lot, event.gtin, event.reason)

@@ -13,6 +13,7 @@ from node.trade.book import Pack
 from storage.schema.codec import parse_typed_id
 from storage.schema.members import AssignPrefix
 from storage.schema.product import lot_id
+from storage.schema.transaction import decode_transaction
 from tests.support.captures import CASE, SOUTH, Partners, made, packed, units
 from tests.support.live_node import all_is_done
 from tests.support.partners import object_event
@@ -491,6 +492,43 @@ def test_a_node_that_has_relabelled_all_its_packs_of_a_lot_answers_a_recall_that
     partners.come_back("south")
 
     partners.run(lambda: has_cases(partners, 1))
+
+
+async def relabelled(partners: Partners) -> None:
+    await delivered(partners)
+    await partners.captured("south", repackaged(5))
+    await has_answered(partners)
+
+
+async def recall_and_clear(partners: Partners) -> int:
+    """Recall the pack that south has relabelled, and clear the new pack. Return the height of the recall."""
+    south, ledger = partners.houses["south"], partners.chain.kept
+    height = ledger.head.height + 1
+    await recall_pack(partners, 5)
+    await has_answered(partners, ledger.header(height).time_ms)
+    (case,) = south.cases.waiting()
+    await partners.settled(south.counter.resolve(parse_typed_id("q", case["quarantine"]), "cleared"))
+    return height
+
+
+def test_a_node_that_executes_old_blocks_again_leaves_cleared_packs_in_use(partners: Partners) -> None:
+    ledger = partners.chain.kept
+    partners.run(lambda: relabelled(partners))
+    height = partners.run(lambda: recall_and_clear(partners))
+    partners.houses["south"].book.note_answered(0)  # As a node does that starts with a new ledger.
+    partners.leave("south")
+    partners.come_back("south")
+    transactions = [decode_transaction(each) for each in ledger.block(height).envelopes]
+    partners.houses["south"].on_block(ledger.header(height).time_ms, transactions, ledger.outcomes(height))
+
+    async def recall_another_lot() -> None:
+        await partners.commission(["B1"], "B-1")
+        await partners.houses["north"].counter.recall(GTIN, "B-1", [], 1)
+        await has_answered(partners, ledger.head.header.time_ms)
+
+    partners.run(recall_another_lot)
+
+    assert partners.houses["south"].cases.waiting() == []
 
 
 def test_a_recall_follows_packs_through_every_new_label(partners: Partners) -> None:
