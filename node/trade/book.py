@@ -211,6 +211,8 @@ class Book:
         self._file = open_file(path, _TABLES)
         self._lock = Lock()
         self._custodian = custodian
+        self.predecessor_answered_ms: int | None = None
+        """``answered_ms`` of the book that was adopted last. It is not stored."""
 
     def close(self) -> None:
         """Close the file."""
@@ -222,6 +224,7 @@ class Book:
             for (table,) in self._file.execute("SELECT name FROM main.sqlite_master WHERE type = 'table'").fetchall():
                 if table not in _NOT_ADOPTED:
                     self._file.execute(f"INSERT OR IGNORE INTO main.{table} SELECT * FROM old.{table}")  # noqa: S608
+            ((self.predecessor_answered_ms,),) = self._file.execute("SELECT max(time_ms) FROM old.answered").fetchall()
 
     def new_key(self) -> bytes:
         """Make and store a key that will hold goods. Return its public half."""

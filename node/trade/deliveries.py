@@ -319,7 +319,8 @@ class Recalls:
         self._answered_before_ms = book.answered_ms or 0
         self._moves: list[Moved | UnitDispensed] = []
         self._is_running = False
-        self._has_adopted = False
+        self._adopted: list[int | None] = []
+        """For each new adoption, the time up to which the predecessor has answered recalls."""
         self._changed = trio.Event()
         self._recalled = trio.Event()
 
@@ -343,8 +344,8 @@ class Recalls:
             self._changed.set()
 
     def on_adoption(self) -> None:
-        """Note that the book now has a predecessor's goods, which may be recalled. ``run`` reports them."""
-        self._has_adopted = True
+        """Note that the book now has a predecessor's goods, which may be recalled. ``run`` does the work."""
+        self._adopted.append(self._book.predecessor_answered_ms)
         self._changed.set()
 
     async def run(self) -> None:
@@ -354,15 +355,16 @@ class Recalls:
         # An answer waits for the ledger. Reports must not wait for it.
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._answer_all, recalls, head_ms)
-            nursery.start_soon(self._report_all)
+            nursery.start_soon(self._report_all, nursery)
 
-    async def _report_all(self) -> None:
+    async def _report_all(self, answers: trio.Nursery) -> None:
         while True:
             await self._changed.wait()
             self._changed = trio.Event()
-            if self._has_adopted:
-                self._has_adopted = False
-                await trio.to_thread.run_sync(self._deliveries.report_again)
+            while self._adopted:
+                answered_ms = self._adopted.pop(0)
+                recalls = await trio.to_thread.run_sync(self._deliveries.report_again)
+                answers.start_soon(self._answer_missed, recalls, answered_ms)
                 await self._deliveries.send_pending()
             moves, self._moves = self._moves, []
             await trio.to_thread.run_sync(self._deliveries.on_moves, moves)
@@ -375,13 +377,8 @@ class Recalls:
             await self._deliveries.send_pending()
 
     async def _answer_all(self, earlier: Sequence[tuple[LotRecalled, int]], head_ms: int) -> None:
-        """Answer those of the recalls up to ``head_ms`` that this node has missed, and then new ones."""
-        answered_ms = self._book.answered_ms
-        for event, time_ms in earlier:
-            # Earlier ones were answered before the node was away, and packs may have been cleared since.
-            if answered_ms is not None and time_ms > answered_ms:
-                await trio.to_thread.run_sync(self._report_implants, event)
-                await self._answer(event)
+        """Answer the missed recalls up to ``head_ms``, and then new ones."""
+        await self._answer_missed(earlier, self._book.answered_ms)
         await trio.to_thread.run_sync(self._book.note_answered, head_ms)
         while True:
             await self._recalled.wait()
@@ -391,6 +388,13 @@ class Recalls:
                 await self._answer(event)
                 if not self._unanswered:
                     await trio.to_thread.run_sync(self._book.note_answered, time_ms)
+
+    async def _answer_missed(self, recalls: Iterable[tuple[LotRecalled, int]], answered_ms: int | None) -> None:
+        """Answer the recalls after ``answered_ms``. Skip earlier ones, because packs may have been cleared since."""
+        for event, time_ms in recalls:
+            if answered_ms is not None and time_ms > answered_ms:
+                await trio.to_thread.run_sync(self._report_implants, event)
+                await self._answer(event)
 
     async def _answer(self, event: LotRecalled) -> None:
         for answer in self.listeners:

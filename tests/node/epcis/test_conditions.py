@@ -15,6 +15,7 @@ from storage.schema.members import AssignPrefix
 from storage.schema.product import lot_id
 from storage.schema.transaction import decode_transaction
 from tests.support.captures import CASE, SOUTH, Partners, made, packed, units
+from tests.support.council import merge
 from tests.support.live_node import all_is_done
 from tests.support.partners import object_event
 from tests.support.served import until
@@ -529,6 +530,28 @@ def test_a_node_that_executes_old_blocks_again_leaves_cleared_packs_in_use(partn
     partners.run(recall_another_lot)
 
     assert partners.houses["south"].cases.waiting() == []
+
+
+@pytest.mark.parametrize("partners", [3], indirect=True)
+def test_a_successor_answers_the_recalls_that_its_predecessor_has_missed(partners: Partners) -> None:
+    chain, south = partners.chain, partners.nodes["south"]
+    partners.run(lambda: relabelled(partners))
+    partners.leave("south")
+    partners.run(lambda: recall_pack(partners, 5))
+    merge(chain, "south", "west")
+    old = partners.nodes["west"]
+    partners.leave("west")
+    node = partners.nodes["west"] = old.with_key_of(south)
+    west, capture = partners.houses["west"], partners.captures["west"] = node.trade, node.capture
+
+    async def adopt() -> None:
+        await has_answered(partners, chain.kept.head.header.time_ms, "west")
+        west.book.adopt(south.folder / "trade" / "book.db")
+        capture.store.adopt(south.folder / "trade" / "events.db")
+        west.recalls.on_adoption()
+        await until(lambda: len(west.cases.waiting()) == 1)
+
+    partners.run(adopt)
 
 
 def test_a_recall_follows_packs_through_every_new_label(partners: Partners) -> None:
