@@ -39,6 +39,7 @@ from storage.schema.product_state import (
     UNITS,
     HoldingEntry,
     Runs,
+    SeriesEntry,
     joined,
     unit_count,
 )
@@ -47,6 +48,7 @@ KEY_SERVICE, DELIVERY_SERVICE, REPORT_SERVICE = "trade.key", "trade.delivery", "
 TOLD_TIMEOUT_S = 15.0
 LEDGER_LAG_S = 10.0
 AGAIN_S = 5.0
+HISTORY_EVERY_S = 30.0
 REPORT_LIFETIME_S = 90 * 86_400
 REPORT_SERIES_MAX = 4096
 DONE = b"ok"
@@ -208,13 +210,10 @@ class Deliveries:
         """
         state, now_s = self._ledger.state, self._ledger.head.header.time_ms // 1000
         by_lot = {lot: list[bytes]() for lot in self._book.reported_lots()}
-        for series in sorted({*self._book.series(), *self._book.ended_series(), *self._book.implanted_series()}):
-            if (entry := SERIES.get(state, series)) is not None:
-                by_lot.setdefault(entry.lot, []).append(series)
-        recalls = list[tuple[LotRecalled, int]]()
+        for series, entry in self._own_series():
+            by_lot.setdefault(entry.lot, []).append(series)
+        recalls = self.recalls_of_packs()
         for lot, its_series in by_lot.items():
-            if any(entry.recalled for each in its_series if (entry := SERIES.get(state, each)) is not None):
-                recalls += self._recalls_of_packs(lot)
             recall = LOTS.get(state, lot)
             if recall is None or recall.recalled_ms is None or recall.recaller is None or recall.level is None:
                 self._report(lot, its_series)
@@ -224,12 +223,20 @@ class Deliveries:
             recalls.append((event, recall.recalled_ms))
         return recalls
 
-    def _recalls_of_packs(self, lot: bytes) -> Iterator[tuple[LotRecalled, int]]:
-        """Yield the recalls of single packs of a lot, with times. Only the blocks have them, not the state."""
-        for height, index in self._ledger.trail(lot):
-            for event in self._ledger.outcome(height, index).events:
-                if isinstance(event, LotRecalled) and event.series is not None and event.lot_id == lot:
-                    yield event, self._ledger.header(height).time_ms
+    def recalls_of_packs(self) -> list[tuple[LotRecalled, int]]:
+        """Return the recalls of single packs of this member's lots, with times. Only the stored blocks have them."""
+        return [
+            (event, self._ledger.header(height).time_ms)
+            for lot in sorted({entry.lot for _, entry in self._own_series() if entry.recalled})
+            for height, index in self._ledger.trail(lot, from_height=self._ledger.history_from)
+            for event in self._ledger.outcome(height, index).events
+            if isinstance(event, LotRecalled) and event.series is not None and event.lot_id == lot
+        ]
+
+    def _own_series(self) -> Iterator[tuple[bytes, SeriesEntry]]:
+        for series in sorted({*self._book.series(), *self._book.ended_series(), *self._book.implanted_series()}):
+            if (entry := SERIES.get(self._ledger.state, series)) is not None:
+                yield series, entry
 
     def _report(self, lot: bytes, series: Iterable[bytes], *, again: bool = False) -> None:
         """Report how many recalled packs of a lot this member has, if that has changed.
@@ -351,10 +358,12 @@ class Recalls:
     async def run(self) -> None:
         """Handle the recalls that this node has missed, and then new ones, until cancelled."""
         head_ms, self._is_running = self._ledger.head.header.time_ms, True
+        lowest, stored_from_ms = self._ledger.history_from, self._stored_from_ms()
         recalls = await trio.to_thread.run_sync(self._deliveries.report_again)
         # An answer waits for the ledger. Reports must not wait for it.
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._answer_all, recalls, head_ms)
+            nursery.start_soon(self._answer_fetched, self._book.answered_ms, lowest, stored_from_ms)
             nursery.start_soon(self._report_all, nursery)
 
     async def _report_all(self, answers: trio.Nursery) -> None:
@@ -388,6 +397,26 @@ class Recalls:
                 await self._answer(event)
                 if not self._unanswered:
                     await trio.to_thread.run_sync(self._book.note_answered, time_ms)
+
+    async def _answer_fetched(self, answered_ms: int | None, lowest: int, searched_ms: int) -> None:
+        """After a start from a snapshot, answer missed recalls of single packs when their blocks arrive.
+
+        ``lowest`` is the lowest block that was searched, and ``searched_ms`` its time.
+        """
+        while answered_ms is not None and searched_ms > answered_ms:
+            await trio.sleep(HISTORY_EVERY_S)
+            if self._ledger.history_from < lowest:
+                lowest, stored_from_ms = self._ledger.history_from, self._stored_from_ms()
+                recalls = await trio.to_thread.run_sync(self._deliveries.recalls_of_packs)
+                await self._answer_missed([each for each in recalls if each[1] < searched_ms], answered_ms)
+                searched_ms = stored_from_ms
+
+    def _stored_from_ms(self) -> int:
+        """Return the block time from which on this node has all blocks."""
+        lowest, head = self._ledger.history_from, self._ledger.head.header
+        if lowest <= 1:
+            return 0
+        return head.time_ms + 1 if lowest > head.height else self._ledger.header(lowest).time_ms
 
     async def _answer_missed(self, recalls: Iterable[tuple[LotRecalled, int]], answered_ms: int | None) -> None:
         """Answer the recalls after ``answered_ms``. Skip earlier ones, because packs may have been cleared since."""

@@ -8,12 +8,15 @@ import pytest
 import trio
 
 from node.epcis.comparison import named
+from node.execution.transition import trail_of
 from node.keys.did import encode_did
 from node.trade.book import Pack
 from storage.schema.codec import parse_typed_id
 from storage.schema.members import AssignPrefix
 from storage.schema.product import lot_id
 from storage.schema.transaction import decode_transaction
+from storage.snapshot import add_below, check_past_block
+from tests.support.arrivals import drop_old_blocks
 from tests.support.captures import CASE, SOUTH, Partners, made, packed, units
 from tests.support.council import merge
 from tests.support.live_node import all_is_done
@@ -552,6 +555,29 @@ def test_a_successor_answers_the_recalls_that_its_predecessor_has_missed(partner
         await until(lambda: len(west.cases.waiting()) == 1)
 
     partners.run(adopt)
+
+
+def test_a_node_that_starts_from_a_snapshot_answers_a_missed_recall_when_it_has_fetched_the_block(
+    partners: Partners, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("node.trade.deliveries.HISTORY_EVERY_S", 0.01)
+    ledger = partners.chain.kept
+    partners.run(lambda: relabelled(partners))
+    partners.leave("south")
+    partners.run(lambda: recall_pack(partners, 5))
+    block = ledger.encoded_whole_block(ledger.head.height)
+    partners.chain.register(Actor("pia"))
+    drop_old_blocks(ledger)
+    partners.come_back("south")
+
+    async def fetch() -> None:
+        await has_answered(partners, ledger.head.header.time_ms)
+        past = check_past_block(block, ledger.link_below, ledger.epochs)
+        ids = [transaction.id for transaction in past.transactions]
+        add_below(ledger, past.block, ids, trail_of(past.transactions, past.outcomes))
+        await has_cases(partners, 1)
+
+    partners.run(fetch)
 
 
 def test_a_recall_follows_packs_through_every_new_label(partners: Partners) -> None:
