@@ -17,7 +17,7 @@ import msgspec
 import trio
 from starlette.responses import Response
 
-from node.api.replies import FHIR_MEDIA_TYPE, OCTETS, ProblemError
+from node.api.replies import FHIR_MEDIA_TYPE, OCTETS, RETRY_AFTER_S, ProblemError
 from node.custody.encryption import BlobError, decrypt_stream
 from node.fhir.classification import is_withdrawn
 from node.fhir.elements import FhirError, operation_outcome, values_at
@@ -446,9 +446,23 @@ async def confirm_reads(
             for first in range(0, len(accesses), READS_MAX):
                 some = tuple(accesses[first : first + READS_MAX])
                 try:
-                    await who.post(RECEIVED, Json, Accesses(accesses=some))
+                    await _confirm(who, some)
                 except ProblemError as problem:
                     tell(problem)
+
+
+async def _confirm(who: Asked, accesses: tuple[str, ...]) -> None:
+    """Send a confirmation, and retry while the node is unavailable. The node ignores repeated confirmations."""
+    while True:
+        try:
+            await who.post(RECEIVED, Json, Accesses(accesses=accesses))
+        except ProblemError as problem:
+            # After node.not_ready, the node has the confirmation and submits it again itself.
+            if problem.status != 503 or problem.code == "node.not_ready":
+                raise
+            await trio.sleep(problem.retry_after_s or RETRY_AFTER_S)
+        else:
+            return
 
 
 def document_in(content: bytes) -> tuple[bytes, str]:

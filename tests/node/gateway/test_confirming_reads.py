@@ -61,3 +61,26 @@ async def test_what_one_person_read_is_confirmed_in_parts_though_another_came_fi
         nursery.cancel_scope.cancel()
 
     assert node.confirmed == [("ana", 1), ("ito", READS_MAX), ("ito", 1)]
+
+
+@pytest.mark.parametrize(
+    ("status", "code", "is_repeated"),
+    [(503, "node.not_reachable", True), (503, "node.not_ready", False), (401, "token.expired", False)],
+)
+async def test_a_confirmation_is_sent_again_only_if_the_node_could_not_take_it(
+    status: int, code: str, is_repeated: bool, autojump_clock: trio.abc.Clock
+) -> None:
+    class Failing(Node):
+        async def ask(self, token: str, *rest: Any) -> Any:
+            if trio.current_time() < 60:
+                raise ProblemError(status, code, "not now")
+            return await super().ask(token, *rest)
+
+    node, problems = Failing(), list[ProblemError]()
+    done, waiting = trio.open_memory_channel[tuple[Asked, str]](math.inf)
+    done.send_nowait((asked(node, "ana"), "a-0"))
+
+    with trio.move_on_after(120):
+        await confirm_reads(waiting, problems.append)
+
+    assert (node.confirmed, len(problems)) == (([("ana", 1)], 0) if is_repeated else ([], 1))
