@@ -14,7 +14,7 @@ from nacl.utils import random
 from node.contracts.entries import acts_for
 from node.contracts.signers import load_speaker
 from node.custody.threads import in_thread
-from node.custody.vault import DataKeys, VaultError
+from node.custody.vault import DataKeys, VaultError, VaultUnreachableError
 from node.execution.includable import Rejection, Submit
 from node.keys.private_file import sync_folder, write_private
 from storage.ledger import Ledger
@@ -265,20 +265,27 @@ class PendingPatients:
         self._name = name
         self._stored: set[bytes] | None = None
 
+    @property
+    def is_loaded(self) -> bool:
+        """Tell whether ``load`` has reached the disk."""
+        return self._stored is not None
+
     async def load(self) -> set[bytes]:
-        """Return the stored patients. Only the first call reads the disk."""
+        """Return the stored patients, or none while the disk is missing. The file is read only once."""
         if self._stored is None:
             try:
                 dids = await in_thread(self._data_keys.find_known, self._name, reads_only=True)
                 self._stored = {*_PATIENTS.decode(dids)} if dids else set()
+            except VaultUnreachableError:
+                return set()  # The node's status names the disk.
             except (VaultError, DecodeError) as error:
                 log.warning("cannot read the list of %s: %s", self._name.decode(), error)
                 self._stored = set()
         return {*self._stored}
 
     async def store(self, patients: Iterable[bytes]) -> None:
-        """Replace the stored patients. Nothing is written if they are the same."""
-        if (wanted := {*patients}) != await self.load():
+        """Replace the stored patients. Nothing is written if they are the same, or were not loaded."""
+        if self.is_loaded and (wanted := {*patients}) != self._stored:
             try:
                 await in_thread(self._data_keys.keep_known, self._name, encode(sorted(wanted)))
                 self._stored = wanted

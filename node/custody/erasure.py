@@ -179,7 +179,8 @@ class Erasures:
             VaultUnreachableError, VaultFullError: a disk is not mounted, or a key cannot be destroyed; call it later.
         """
         if self.copies:
-            # A copy may arrive after a restart. Then neither its block nor the list of keys tells of it.
+            # Neither ``on_block`` nor ``_destroy_restored`` sees a copy that was announced before this start, and
+            # arrives later.
             self.copies.on_kept = self._note_copy
         # Wait, because a restored or new ledger may not have the newest requests and confirmations yet.
         await self._reach_others()

@@ -643,17 +643,17 @@ class Newcomers:
                 self._wake.set()
 
     async def run(self) -> None:
-        """Fetch until cancelled, and retry what has failed, also before a restart."""
+        """Fetch until cancelled. Failed fetches are retried, also after a restart."""
         stored = self._labels.newcomers
-        self._waiting.update(await stored.load())
         while True:
+            self._waiting.update(await stored.load())
             patients, self._waiting, self._wake = self._waiting, set(), trio.Event()
             await stored.store(patients)
             for patient in patients:
                 if not await self._fetch(patient):
                     self._waiting.add(patient)
             await stored.store(self._waiting)
-            with trio.move_on_after(RETRY_S if self._waiting else math.inf):
+            with trio.move_on_after(RETRY_S if self._waiting or not stored.is_loaded else math.inf):
                 await self._wake.wait()
 
     async def _fetch(self, patient: bytes) -> bool:

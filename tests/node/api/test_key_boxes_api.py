@@ -4,13 +4,17 @@ import shutil
 import time
 from collections.abc import Sequence
 from hashlib import sha256
+from itertools import chain as chained
+from itertools import repeat
 from pathlib import Path
+from unittest.mock import DEFAULT, Mock
 
 import pytest
 import trio
 
 from node.custody import key_boxes
 from node.custody.key_boxes import BoxList, KeyBox, KeyBoxError, Newcomers
+from node.custody.vault import DiskMissingError
 from node.keys.did import encode_did
 from storage.schema.codec import encode
 from storage.schema.people import ChooseMember, RotateKey
@@ -264,7 +268,10 @@ async def test_boxes_follow_a_patient_to_the_hospital_that_they_choose(tmp_path:
     chain.close()
 
 
-async def test_boxes_follow_a_patient_after_a_restart_if_the_earlier_hospital_was_offline(tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_disk_late", [False, True])
+async def test_boxes_follow_a_patient_after_a_restart_if_the_earlier_hospital_was_offline(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, *, is_disk_late: bool
+) -> None:
     hospitals = Hospitals(chain := LiveChain(tmp_path, version=3), tmp_path)
     await hospitals.connect()
     await hospitals.keep(box("sheet"))
@@ -277,6 +284,10 @@ async def test_boxes_follow_a_patient_after_a_restart_if_the_earlier_hospital_wa
         newcomers = Newcomers("east", east.labels, east.key_boxes)
         if has_block:
             newcomers.on_block([choice], outcomes)
+        elif is_disk_late:
+            find = Mock(wraps=east.data_keys.find_known, side_effect=chained([DiskMissingError()], repeat(DEFAULT)))
+            monkeypatch.setattr(east.data_keys, "find_known", find)
+            monkeypatch.setattr(key_boxes, "RETRY_S", 0)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(newcomers.run)
             await all_is_done()
