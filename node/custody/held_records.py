@@ -30,7 +30,6 @@ from node.contracts.entries import (
     RecordEntry,
     acts_for,
     all_names,
-    present_name,
 )
 from node.contracts.policy import DAY_MAX, UNDATED, Known, days_of
 from node.contracts.record_state import (
@@ -45,6 +44,7 @@ from node.contracts.record_state import (
     own_holders,
     serving_members,
 )
+from node.contracts.signers import acting_names
 from node.custody.custodian import Custodian, Peers, PeerUnreachableError, PendingPatients
 from node.custody.encryption import BlobError, Location, SealError, decrypt_stream, sealed_size_bytes
 from node.custody.labels import CHAIN_LENGTH_MAX, group_tags, marks_to_cover, suspected_tags
@@ -332,7 +332,6 @@ WHOLES_TIMEOUT_S = 1.0
 FRESH_S = 30.0
 """For this long, a custodian is not asked again about a patient who has no new record or rule."""
 GATHER_S = 1.0
-FETCH_ATTEMPTS = 10
 
 Link = tuple[bytes, bytes]
 """A whole and one of its parts, each by any of its versions."""
@@ -420,9 +419,10 @@ class Wholes:
         self._catch_up = catch_up
         self._writing = trio.Lock()
         self._fetched: dict[bytes, _Fetched] = {}
-        # Patients whose links may have changed, with the attempts that are left to fetch them.
-        self._changed: dict[bytes, int] = {}
-        self._failed = PendingPatients(data_keys, b"patients with missing links")
+        # Patients whose links may have changed, and those whose fetch has failed, in the order of the attempts.
+        self._changed: set[bytes] = set()
+        self._failed: dict[bytes, None] = {}
+        self._stored = PendingPatients(data_keys, b"patients with missing links")
         self._wake = trio.Event()
 
     async def link(self, patient: bytes, parts: Mapping[bytes, Iterable[bytes]]) -> None:
@@ -499,8 +499,7 @@ class Wholes:
 
     def _others(self, patient: bytes) -> list[str]:
         state = self._ledger.state
-        members = dict.fromkeys(present_name(name, state) for name in CUSTODIANS.get(state, patient))
-        return [member for member in members if member != self._member]
+        return [member for member in acting_names(CUSTODIANS.get(state, patient), state) if member != self._member]
 
     def _its_own(self, member: str, patient: bytes, links: Iterable[Link]) -> list[Link]:
         """Attack: a member calls another hospital's record a part of an excluded one, so that nobody can read it."""
@@ -554,7 +553,7 @@ class Wholes:
                 self._note(entry.patient)
 
     def _note(self, patient: bytes) -> None:
-        self._changed[patient] = FETCH_ATTEMPTS
+        self._changed.add(patient)
         self._wake.set()
 
     async def run(self) -> None:
@@ -571,15 +570,20 @@ class Wholes:
 
     async def fetch_changed(self) -> None:
         """Fetch the links of the noted patients of whom this member holds a record. Retry later those that fail."""
-        before_restart = dict.fromkeys(await self._failed.load(), FETCH_ATTEMPTS)
-        changed, self._changed, failed = before_restart | self._changed, {}, list[bytes]()
-        if not changed:
-            return
-        for patient in await in_thread(lambda: list(filter(self._follows, changed)), reads_only=True):
-            if not await self._fetch(patient) and changed[patient] > 1:
-                self._changed.setdefault(patient, changed[patient] - 1)
-                failed.append(patient)
-        await self._failed.store(failed)
+        self._failed |= dict.fromkeys(await self._stored.load())
+        changed, self._changed, silent = self._changed, set(), list[list[str]]()
+        due = await in_thread(lambda: set(filter(self._follows, changed)), reads_only=True) if changed else set()
+        for patient in dict.fromkeys((*due, *self._failed)):
+            others = self._others(patient)
+            # Retry only one patient of custodians that are offline, because each attempt may wait for the timeout.
+            if patient not in due and others in silent:
+                continue
+            is_needed = patient in due or await in_thread(self._follows, patient, reads_only=True)
+            self._failed.pop(patient, None)
+            if is_needed and not await self._fetch(patient):
+                self._failed[patient] = None
+                silent.append(others)
+        await self._stored.store(self._failed)
 
     def _follows(self, patient: bytes) -> bool:
         # Copies and corrections need a grant for more than reading. Few patients have one, and this check is cheap.

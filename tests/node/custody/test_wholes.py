@@ -1,11 +1,14 @@
 """An exclusion of one record shuts out its wholes and its parts, wherever they are held."""
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from node.custody.custodian import PendingPatients
 from node.custody.deposits import About
-from node.custody.held_records import WHOLES, Wholes, WholesRequest, load_links
+from node.custody.held_records import WHOLES, Link, Wholes, WholesRequest, load_links
+from node.custody.vault import DiskMissingError
 from node.keys.did import encode_did
 from storage.schema.access import RequestAccess
 from storage.schema.codec import encode, parse_typed_id, typed_id
@@ -13,6 +16,7 @@ from storage.schema.consent import Exclude
 from storage.schema.emergency import OpenEmergency
 from storage.schema.transaction import derived_id
 from tests.node.custody.test_strict_custodians import deposit, exclude, is_served
+from tests.support.council import vote_out
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of, copied, refusal_of
 from tests.support.provisions import provision
 from tests.support.served import operating, services_of
@@ -94,18 +98,51 @@ async def test_a_copy_is_shut_with_its_whole_while_the_custodian_is_offline(
     assert not await is_served(hospitals, hospitals.record)
 
 
-async def test_links_that_were_not_fetched_before_a_restart_are_fetched_after_it(hospitals: Hospitals) -> None:
-    east = hospitals.east
-    await copied(hospitals, east)
+async def missed_link(hospitals: Hospitals) -> Link:
+    """Give east a copy. North then links it to a report, and is offline when east asks."""
+    await copied(hospitals, hospitals.east)
     report = await deposit(hospitals, "laboratory")
     await hospitals.north.wholes.link(PIA.key, {report: [hospitals.record]})
-    del east.peers.nodes["north"]
-    await east.wholes.fetch_changed()
+    del hospitals.east.peers.nodes["north"]
+    await hospitals.east.wholes.fetch_changed()
+    return report, hospitals.record
+
+
+async def test_links_are_fetched_after_a_long_outage_of_the_custodian(hospitals: Hospitals) -> None:
+    east, link = hospitals.east, await missed_link(hospitals)
+    for _ in range(20):
+        await east.wholes.fetch_changed()
 
     east.peers.nodes["north"] = hospitals.north
-    await Wholes("east", hospitals.chain.kept, east.data_keys, east.peers, east.gatekeeper.catch_up).fetch_changed()
+    await east.wholes.fetch_changed()
 
-    assert load_links(east.data_keys, PIA.key).all == {(report, hospitals.record)}
+    assert load_links(east.data_keys, PIA.key).all == {link}
+
+
+async def test_a_custodian_that_has_left_is_not_asked_again(hospitals: Hospitals) -> None:
+    await missed_link(hospitals)
+
+    vote_out(hospitals.chain, "north")
+    await hospitals.east.wholes.fetch_changed()
+
+    assert await PendingPatients(hospitals.east.data_keys, b"patients with missing links").load() == set()
+
+
+@pytest.mark.parametrize("is_disk_late", [False, True])
+async def test_links_that_were_not_fetched_before_a_restart_are_fetched_after_it(
+    hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch, *, is_disk_late: bool
+) -> None:
+    east, link = hospitals.east, await missed_link(hospitals)
+    east.peers.nodes["north"] = hospitals.north
+
+    restarted = Wholes("east", hospitals.chain.kept, east.data_keys, east.peers, east.gatekeeper.catch_up)
+    if is_disk_late:
+        with monkeypatch.context() as unmounted:
+            unmounted.setattr(east.data_keys, "find_known", Mock(side_effect=DiskMissingError("not mounted")))
+            await restarted.fetch_changed()
+    await restarted.fetch_changed()
+
+    assert load_links(east.data_keys, PIA.key).all == {link}
 
 
 async def test_a_correction_by_another_member_is_shut_with_the_whole(hospitals: Hospitals) -> None:
