@@ -261,20 +261,25 @@ class KnownRecords:
         """Give all records of earlier releases their facts, once. ``on_patient`` gets each of their patients."""
         while True:
             try:
-                return await self._read_all(on_patient)
+                if await in_thread(self.data_keys.find_known, _ALL_READ) != _COMPLETE:
+                    await self.read_all(on_patient)
+                    await in_thread(self.data_keys.keep_known, _ALL_READ, _COMPLETE)
+                return
             except VaultError as error:
                 log.warning("records of earlier releases cannot be read now; the node retries: %s", error)
                 await trio.sleep(AGAIN_S)
 
-    async def _read_all(self, on_patient: Callable[[bytes], Awaitable[None]]) -> None:
-        if await in_thread(self.data_keys.find_known, _ALL_READ) == _COMPLETE:
-            return
+    async def read_all(self, on_patient: Callable[[bytes], Awaitable[None]]) -> None:
+        """Read the facts of all records that lack them. ``on_patient`` gets each patient with such records.
+
+        Raises:
+            VaultError: a disk is full or cannot be reached.
+        """
         records, patients = self._held.after(None), set[bytes]()
         while await in_thread(self._read_old, records, patients, reads_only=True):
             pass
         for patient in patients:
             await on_patient(patient)
-        await in_thread(self.data_keys.keep_known, _ALL_READ, _COMPLETE)
 
     def _read_old(self, records: Iterator[bytes], patients: set[bytes]) -> bool:
         """Read some records, and add the patients of old ones to ``patients``. Return False after the last record."""

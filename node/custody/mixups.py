@@ -19,7 +19,8 @@ from node.custody.classification import Topics, spread
 from node.custody.deposits import About
 from node.custody.encryption import BlobError, SealError
 from node.custody.filing import Filing, FilingParts, Storing, facts_with_names, show_person
-from node.custody.filing_plan import FilingError, Obstacle, PatientFile, Plan, plan_links, with_topics
+from node.custody.filing_plan import FilingError, KnownRecords, Obstacle, PatientFile, Plan, plan_links, with_topics
+from node.custody.held_records import Link, Wholes
 from node.custody.patient_names import Cause, RecordMove
 from node.custody.record_identity import Decision, Document, How, decide, paired
 from node.custody.threads import in_thread
@@ -242,20 +243,19 @@ class MixupReview:
 
 async def link_old_records(parts: FilingParts) -> None:
     """Give the records of earlier releases their facts, and shut parts and doubles out together. This runs once."""
+    await parts.known.read_old_records(partial(link_by_facts, parts.known, parts.wholes))
 
-    def links_of(patient: bytes) -> dict[bytes, list[bytes]]:
-        file = PatientFile(parts.known, patient)
+
+async def link_by_facts(known: KnownRecords, wholes: Wholes, patient: bytes) -> None:
+    """Store the links between a patient's wholes and parts, and between doubles, as their facts show them."""
+
+    def find_links() -> set[Link]:
+        file = PatientFile(known, patient)
         links = plan_links(file, [each.record for each in file.documents()])
         links |= {(each.other, each.record) for each in _find_doubles(file) if each.is_sure}
-        found = dict[bytes, list[bytes]]()
-        for whole, part in links:
-            found.setdefault(Thing.RECORD.parse(whole), []).append(Thing.RECORD.parse(part))
-        return found
+        return {(Thing.RECORD.parse(whole), Thing.RECORD.parse(part)) for whole, part in links}
 
-    async def link(patient: bytes) -> None:
-        await parts.wholes.link(patient, await in_thread(links_of, patient, reads_only=True))
-
-    await parts.known.read_old_records(link)
+    await wholes.add(patient, await in_thread(find_links, reads_only=True))
 
 
 # --- Records of another patient ---------------------------------------------------------------------------------------

@@ -26,6 +26,7 @@ from node.custody.classification import DeniedTopics
 from node.custody.deposits import adopt_withdrawal
 from node.custody.held_records import load_links
 from node.custody.key_boxes import KeyBoxStore
+from node.custody.mixups import link_by_facts
 from node.custody.patient_names import PatientNames, PatientNumbers
 from node.custody.staff import StaffError
 from node.custody.threads import in_thread
@@ -174,6 +175,8 @@ class _Adoption:
         await in_thread(self._take_log)
         await in_thread(self._take_goods)
         parts.trade.recalls.on_adoption()
+        # The facts in the backup are digests under another key. Read them again before erasures destroy any content.
+        await parts.known.read_all(partial(link_by_facts, parts.known, parts.wholes))
         for folder in (*older, self._old.path):
             # Renamed first, so that half a backup is never taken for a whole one.
             gone = folder.with_name(f".{folder.stem}.done")

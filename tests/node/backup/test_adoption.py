@@ -1,5 +1,6 @@
 """East adopts north's backup, and its node takes it in: interrupted, twice, and after an erasure."""
 
+import json
 from collections.abc import Iterator
 from contextlib import closing
 from datetime import timedelta
@@ -22,6 +23,7 @@ from node.custody.key_boxes import BoxList, KeyBox
 from node.custody.patient_names import PatientNames
 from node.custody.vault import VaultFullError
 from node.epcis.store import EventStore
+from node.fhir.facts import RECORD_URN
 from node.fhir.people import Demographics
 from node.keys.did import encode_did
 from node.keys.keyfile import create_key_file, load_key_file
@@ -29,7 +31,7 @@ from node.mail.mailer import Mailbox, MailStore, Progress, Subscriber
 from node.own_log.lines import Access, Line
 from node.own_log.store import Complaint
 from node.runtime.adoptions import Adoptions
-from storage.schema.codec import encode
+from storage.schema.codec import encode, typed_id
 from storage.schema.members import AssignPrefix
 from storage.schema.product import lot_id
 from storage.schema.record import RequestErasure
@@ -301,3 +303,25 @@ async def test_a_successor_without_old_blocks_lists_the_records_and_adopts_their
     assert await merger.take_in() == []
     assert list(merger.east.held.after(None)) == sorted((merger.record, part))
     assert load_links(merger.east.data_keys, PIA.key).all == {(merger.record, part)}
+
+
+async def test_adopted_records_get_their_links_and_keep_their_facts_after_an_erasure(merger: Merger) -> None:
+    async def stored(resource: dict[str, object]) -> bytes:
+        about = About(patient=PIA.key, categories=("laboratory",))
+        return (await merger.north.deposits.take(content_of(json.dumps(resource).encode()), about)).record
+
+    result = await stored({"resourceType": "Observation", "status": "final", "code": {"text": "Potassium"}})
+    reference = {"reference": RECORD_URN + typed_id("r", result)}
+    report = await stored({"resourceType": "DiagnosticReport", "result": [reference]})
+    merger.back_up()
+    merger.vote()
+    merger.adopt()
+
+    assert await merger.take_in() == []
+    assert merger.chain.do("record.request_erasure", RequestErasure(merger.record), [PIA]).code == "ok"
+    async with erasing(merger.chain, merger.east):
+        await all_is_done()
+
+    assert merger.east.data_keys.records() == sorted((result, report))
+    assert merger.east.known.find(merger.record) is not None
+    assert load_links(merger.east.data_keys, PIA.key).all == {(report, result)}
