@@ -40,7 +40,7 @@ from node.custody.encryption import (
     sealed_size_bytes,
 )
 from node.custody.erasure import destroy
-from node.custody.held_records import Wholes
+from node.custody.held_records import ALL_READ, Wholes
 from node.custody.threads import in_thread
 from node.custody.vault import BlobNotFoundError, DataKey, DataKeys, Vault, VaultError
 from storage.ledger import Ledger
@@ -396,6 +396,8 @@ class Copies:
         await trio.sleep(BEGIN_EVERY_S)
         details, first = await self._details(record, held)
         await self.wholes.follow(held.entry.patient)
+        if acts_for(self._custodian.member, held.entry.custodian, self._ledger.state):
+            await in_thread(self._data_keys.forget_known, ALL_READ)
         while True:
             copied, source = await self._from_any(record, held, CopiedKey, first=first)
             try:

@@ -29,7 +29,7 @@ from node.contracts.record_state import load_holders, load_kinds, load_versions
 from node.custody.classification import DeniedTopics, Topics, filed_by, spread
 from node.custody.deposits import FACTS, About, Deposits, is_withdrawal
 from node.custody.encryption import BlobError, SealError
-from node.custody.held_records import HeldRecords, denied_records, find_label_key
+from node.custody.held_records import ALL_READ, HeldRecords, denied_records, find_label_key
 from node.custody.labels import has_hidden_labels, read_labels
 from node.custody.record_identity import (
     Decision,
@@ -74,9 +74,9 @@ SMALL_BYTES_MAX = 4 << 20
 AGAIN_S = 60.0
 _RECORDS_MAX = 1 << 40
 _PER_TURN = 20
-_POINTER, _ALL_READ = b"record called ", b"all records have their facts"
+_POINTER = b"record called "
 _COMPLETE = b"\x02"
-"""The value under ``_ALL_READ``. Release 0.5.0 stored 1, also if it had skipped the records of missing blocks."""
+"""The value under ``ALL_READ``. Release 0.5.0 stored 1, also if it had skipped the records of missing blocks."""
 
 Key = tuple[str, ...]
 
@@ -261,9 +261,9 @@ class KnownRecords:
         """Give all records of earlier releases their facts, once. ``on_patient`` gets each of their patients."""
         while True:
             try:
-                if await in_thread(self.data_keys.find_known, _ALL_READ) != _COMPLETE:
+                if await in_thread(self.data_keys.find_known, ALL_READ) != _COMPLETE:
                     await self.read_all(on_patient)
-                    await in_thread(self.data_keys.keep_known, _ALL_READ, _COMPLETE)
+                    await in_thread(self.data_keys.keep_known, ALL_READ, _COMPLETE)
                 return
             except VaultError as error:
                 log.warning("records of earlier releases cannot be read now; the node retries: %s", error)

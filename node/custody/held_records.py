@@ -83,6 +83,8 @@ log = logging.getLogger("caretrace.custody")
 # --- Listing and opening ----------------------------------------------------------------------------------------------
 
 
+ALL_READ = b"all records have their facts"
+"""Names the note that ``KnownRecords`` has read all records. Remove it when a lost one returns: it may lack facts."""
 _DIGITS = "abcdefghijklmnopqrstuvwxyz234567"
 
 
@@ -157,6 +159,10 @@ class HeldRecords:
         except (BlobNotFoundError, DataKeyDamagedError):
             return self._holds(record)
         return False
+
+    def note_return(self) -> None:
+        """Note that a lost record returns, so that the node reads its facts at the next start."""
+        self._data_keys.forget_known(ALL_READ)
 
     def known(self, record: bytes) -> Known | None:
         """Return what this member knows about a record when it decides about access; None if only the ledger's facts.
@@ -684,5 +690,6 @@ class Inspection:
             return False
         with suppress(VaultKeepsError):  # The damaged version is hidden, and removed when the record is erased.
             self._vault.remove(blob)
+        self._held.note_return()
         self._vault.copy_from(source, blob, size_bytes)
         return True

@@ -1,6 +1,9 @@
 """What a hospital has lost of a record comes back from another that holds it, as it was registered, or not at all."""
 
+import shutil
 from collections.abc import Callable
+from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 import trio
@@ -171,3 +174,22 @@ async def test_a_custodian_believes_its_own_pointer_and_not_another_on_the_day_o
     copy = hospitals.north.data_keys.get(hospitals.record).copy
     assert copy is not None
     assert copy.date == "2026-11-03"
+
+
+@pytest.mark.parametrize("source", ["backup", "east"])
+async def test_an_old_record_that_was_lost_gets_its_facts_at_the_start_after_its_return(
+    hospitals: Hospitals, tmp_path: Path, source: str
+) -> None:
+    north = hospitals.north
+    await copied(hospitals, hospitals.east)
+    backup = shutil.copytree(north.folder / "vault", tmp_path / "backup")
+    lose_ciphertext(north, hospitals.record)
+    await north.known.read_old_records(AsyncMock())
+
+    if source == "backup":
+        north.inspection.run(lambda _done, _of: None, backup)
+    else:
+        await whole(hospitals, north, anew=True)
+    await north.known.read_old_records(AsyncMock())
+
+    assert north.known.find(hospitals.record) is not None
