@@ -68,11 +68,11 @@ def sealing_secret(actor: Actor) -> bytes:
 
 async def all_is_done() -> None:
     """Wait until no task has anything to do, and no thread works for one: a disk may take its time."""
-    is_busy = True
+    limiters, is_busy = (threads.limiter(), trio.to_thread.current_default_thread_limiter()), True
     while is_busy:
-        is_busy = threads.limiter().borrowed_tokens > 0
+        is_busy = any(each.borrowed_tokens for each in limiters)
         await trio.testing.wait_all_tasks_blocked(0.05)
-        is_busy = is_busy or threads.limiter().borrowed_tokens > 0
+        is_busy = is_busy or any(each.borrowed_tokens for each in limiters)
 
 
 class LiveChain(World):
