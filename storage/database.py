@@ -54,7 +54,7 @@ FILES_AREA = "database files"
 # The system's messages for a failed read, write or sync. LevelDB adds the file name before them.
 _DISK_ERRORS = tuple(map(os.strerror, (errno.EIO, errno.EROFS, errno.ENXIO, errno.ENODEV, errno.ESTALE)))
 
-# A block of 500 transactions writes about half a MiB. With a buffer of 16 MiB instead of LevelDB's 4, data is rewritten
+# A full block writes about one MiB. With a buffer of 16 MiB instead of LevelDB's 4, data is rewritten
 # less often by compaction. After a crash, the log is still read back in 0.2 s.
 WRITE_BUFFER_BYTES = 16 << 20
 # Fewer, larger files: with a hundred million entries, a process can still keep all of them open.

@@ -86,7 +86,7 @@ class Parameters:
     """
 
     block_bytes_max: int = 512 * 1024
-    block_tx_max: int = 500
+    block_tx_max: int = 1000
     case_review_s: int = 72 * 3600
     case_s: int = 4 * 3600
     clock_ahead_ms_max: int = 5000
@@ -97,7 +97,7 @@ class Parameters:
     denials_window_s: int = 3600
     idle_block_s: int = 300
     open_cases_per_member_max: int = 8
-    payer_tx_per_block_max: int = 500
+    payer_tx_per_block_max: int = 1000
     permit_s: int = 600
     rotation_blocks: int = 64
     study_count_min: int = 5

@@ -30,6 +30,7 @@ from tests.support.vectors import seed_of, vector_bytes, vector_genesis, vectors
 
 FOUNDING = vectors("founding")
 BODY = bytes.fromhex(FOUNDING["body"])
+OF_THE_VECTORS = Parameters(block_tx_max=500, payer_tx_per_block_max=500)
 FILE = vector_bytes("genesis.json")
 
 
@@ -57,13 +58,13 @@ def test_the_genesis_of_the_vectors_founds_its_network() -> None:
     assert encode(genesis.header).hex() == FOUNDING["first_header"]
     assert genesis.header.digest().hex() == FOUNDING["first_digest"]
     assert genesis.header.history_root == genesis.header.tx_root == EMPTY_ROOT
-    assert genesis.parameters == Parameters()
+    assert genesis.parameters == OF_THE_VECTORS
 
 
 def test_the_file_is_written_as_the_vectors_have_it() -> None:
     members = tuple(reversed(vector_members()))
 
-    body = encode_body("vectors", Parameters(), members)
+    body = encode_body("vectors", OF_THE_VECTORS, members)
 
     assert body == BODY
     assert render_file(body, founders_signatures(body)) == FILE
