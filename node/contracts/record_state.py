@@ -1,10 +1,11 @@
 """What rules look up about a record: its versions, its categories and labels, and the members that hold it."""
 
 from collections.abc import Iterable
+from functools import lru_cache
 from itertools import chain
 
 from node.contracts.entries import RECORDS, Entry, Person, Practitioner, RecordEntry, acts_for, present_name
-from node.contracts.policy import DAY_MAX, Known
+from node.contracts.policy import DAY_MAX, Aspects, Known
 from node.contracts.protocol import version_in_force
 from node.contracts.rule import Call, ContractError
 from node.contracts.signers import acting_member, acting_names
@@ -93,6 +94,18 @@ def load_known(state: StateReader, record_id: bytes, record: RecordEntry) -> Kno
     correction = RECORDS.get(state, newest)
     assert correction is not None, "a correction is a record"
     return join_kinds((known, known_by(load_kinds(state, newest, correction))))
+
+
+def load_aspects(state: StateReader, versions: tuple[bytes, ...], record_id: bytes, record: RecordEntry) -> Aspects:
+    """Return the aspects of a record that has these versions. Most records have only a category and a year."""
+    if len(versions) == 1 and not record.tags and KINDS.get(state, record_id) is None:
+        return _plain_aspects(record.category, record.year)
+    return Aspects(load_known(state, record_id, record), record.category, record.tags)
+
+
+@lru_cache(maxsize=1024)
+def _plain_aspects(category: str, year: int) -> Aspects:
+    return Aspects(known_by(kinds_of(category, (), year)), category, ())
 
 
 def known_by(kinds: Kinds) -> Known:
