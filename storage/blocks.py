@@ -217,6 +217,9 @@ Place = tuple[int, int]
 ID_BYTES = 32
 _BASE32 = "abcdefghijklmnopqrstuvwxyz234567"
 _HEX = "0123456789abcdef"
+Marks = Sequence[Mapping[bytes, bytes]]
+"""A block's entries of trails: for each outcome, the subjects that it concerns, each with its mark or nothing."""
+
 _SLOTS = 1 << 20
 
 
@@ -342,9 +345,9 @@ class Indexes:
         ids: Sequence[bytes],
         seen: Mapping[int, Sequence[bytes]],
         expired: Sequence[tuple[int, int]],
-        trail: Mapping[tuple[bytes, int], bytes],
+        trail: Marks,
     ) -> None:
-        """Add a block's entries to the batch that commits it. ``trail`` has the marks by subject and index."""
+        """Add a block's entries to the batch that commits it."""
         put, place = batch.put, height.to_bytes(8, "big")
         places = [place + index.to_bytes(4, "big") for index in range(len(ids))]
         for tx_id, its_place in zip(ids, places, strict=True):
@@ -355,8 +358,9 @@ class Indexes:
                 self._expiries.add(minute_ids, minute)
         for minute, seen_height in expired:
             batch.delete(SEEN + minute.to_bytes(8, "big") + seen_height.to_bytes(8, "big"))
-        for (subject, index), mark in trail.items():
-            put(TRAIL + subject + places[index], mark)
+        for marks, its_place in zip(trail, places, strict=True):
+            for subject, mark in marks.items():
+                put(TRAIL + subject + its_place, mark)
 
     def unstage(
         self, batch: Any, height: int, expiries: Sequence[tuple[bytes, int]], trail: Sequence[tuple[bytes, int]]
@@ -376,6 +380,14 @@ class Indexes:
         """Update the position of the oldest list after the batch was written."""
         oldest = [expired[-1][0].to_bytes(8, "big")] if expired else [self._seen_from]
         self._seen_from = min(oldest + [minute.to_bytes(8, "big") for minute in seen])
+
+
+def without_marks(trail: Iterable[tuple[bytes, int]], outcome_count: int) -> Marks:
+    """Return a block's entries of trails, given by subject and index of the outcome, all with empty marks."""
+    marks: list[dict[bytes, bytes]] = [{} for _ in range(outcome_count)]
+    for subject, index in trail:
+        marks[index][subject] = b""
+    return marks
 
 
 def trail_key(subject: bytes, place: Place) -> bytes:

@@ -21,7 +21,7 @@ from typing import Protocol
 import msgspec
 from msgspec import structs
 
-from storage.blocks import ID_BYTES, Block, Blocks, load_epochs, load_history_from, trail_key
+from storage.blocks import ID_BYTES, Block, Blocks, Marks, load_epochs, load_history_from, trail_key
 from storage.database import (
     AREAS,
     BODY,
@@ -98,8 +98,8 @@ class Executed(Protocol):
         """The lists of ids to delete."""
 
     @property
-    def trail(self) -> Mapping[tuple[bytes, int], bytes]:
-        """The marks of trails, by subject and index of an outcome that concerns it."""
+    def trail(self) -> Marks:
+        """The subjects of each outcome, with their marks."""
 
     @property
     def validators(self) -> ValidatorSet:

@@ -19,6 +19,7 @@ from storage.blocks import (
     Block,
     Blocks,
     Indexes,
+    Marks,
     Place,
     Receipts,
     height_key,
@@ -106,8 +107,8 @@ class Commit:
     """A certified block and everything that the ledger stores with it.
 
     ``ids`` are the ids of its transactions, in order. ``seen`` contains for each expiry minute the sorted ids that
-    expire then. ``expired`` names the lists to delete, by (minute, height), oldest first. ``trail`` has the marks
-    (``storage.blocks``) by subject and index of an outcome that concerns it. ``validators`` decide the next height.
+    expire then. ``expired`` names the lists to delete, by (minute, height), oldest first. ``validators`` decide the
+    next height.
     """
 
     block: Block
@@ -115,7 +116,7 @@ class Commit:
     state: PreparedState
     seen: Mapping[int, tuple[bytes, ...]]
     expired: tuple[tuple[int, int], ...]
-    trail: Mapping[tuple[bytes, int], bytes]
+    trail: Marks
     validators: ValidatorSet
 
 

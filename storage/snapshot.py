@@ -15,7 +15,17 @@ from typing import Annotated, Any, Self
 
 import msgspec
 
-from storage.blocks import FROM, ID_BYTES, Block, Indexes, height_key, stage_block, stage_link, unstage_block
+from storage.blocks import (
+    FROM,
+    ID_BYTES,
+    Block,
+    Indexes,
+    height_key,
+    stage_block,
+    stage_link,
+    unstage_block,
+    without_marks,
+)
 from storage.database import (
     CERTIFICATE,
     HEADER,
@@ -472,7 +482,7 @@ def add_below(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Sequenc
     assert height == ledger.history_from - 1, "history grows downwards, block by block"
     batch = ledger.database.batch(sync=False)
     stage_block(batch, block.header, block.result, block.envelopes, block.outcomes, block.certificate)
-    Indexes(ledger.database).stage(batch, height, ids, {}, (), dict.fromkeys(trail, b""))
+    Indexes(ledger.database).stage(batch, height, ids, {}, (), without_marks(trail, len(ids)))
     ledger.begin_at(height, batch)
 
 

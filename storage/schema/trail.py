@@ -9,7 +9,6 @@ Attack: a node leaves out, changes, moves or repeats an outcome. Then the digest
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from functools import cache
 from typing import Annotated
 
 import msgspec
@@ -18,7 +17,7 @@ from storage.merkle.list_tree import digest, leaf_hash
 from storage.schema.access import AccessReceived, AccessServed
 from storage.schema.block import OUTCOME, Event, Header, Outcome, single_outcomes
 from storage.schema.codec import Bytes32, DecodeError, Form, Uint, Value
-from storage.schema.declaring import EventBase, Key, Table
+from storage.schema.declaring import Key, Table
 from storage.schema.epochs import Epochs
 from storage.schema.genesis import Genesis
 from storage.schema.receipt import ReceiptError, verify_state_receipt
@@ -84,22 +83,23 @@ class TrailProof(Value, frozen=True, tag="trail", kw_only=True):
 TRAIL_PROOF: Form[TrailProof] = Form(TrailProof, TRAIL_PROOF_BYTES_MAX)
 
 
-def subjects_of(events: Iterable[Event], *, only_people: bool = False) -> list[bytes]:
-    """Return the identifiers that events name. With ``only_people``, skip the fields that never name a person."""
-    named: list[bytes] = []
+def named_in(events: Iterable[Event]) -> tuple[list[bytes], list[bytes]]:
+    """Return the identifiers that events name: all, and those that may be of people."""
+    subjects: list[bytes] = []
+    people: list[bytes] = []
     for event in events:
-        for name in _fields_of_people(type(event)) if only_people else event.subjects:
-            subject = getattr(event, name)
-            if isinstance(subject, bytes):
-                named.append(subject)
-            elif subject is not None:
-                named += subject
-    return named
+        for field in event.subjects:
+            if named := getattr(event, field):
+                ids = (named,) if type(named) is bytes else named
+                subjects += ids
+                if field not in _THINGS:
+                    people += ids
+    return subjects, people
 
 
-@cache
-def _fields_of_people(kind: type[EventBase]) -> tuple[str, ...]:
-    return tuple(name for name in kind.subjects if name not in _THINGS)
+def subjects_of(events: Iterable[Event]) -> list[bytes]:
+    """Return the identifiers that events name."""
+    return named_in(events)[0]
 
 
 def concerned(events: Sequence[Event], signer: bytes) -> list[bytes]:
@@ -108,7 +108,8 @@ def concerned(events: Sequence[Event], signer: bytes) -> list[bytes]:
     From version 3 on, this decides both what a patient's head counts and what their trail shows. ``signer`` can be the
     subject under which the index lists the outcome, because an outcome that names nothing is listed under its signer.
     """
-    return subjects_of(events, only_people=True) or ([] if subjects_of(events) else [signer])
+    subjects, people = named_in(events)
+    return people if subjects else [signer]
 
 
 def needs_body(outcome: Outcome) -> bool:

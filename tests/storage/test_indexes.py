@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from storage.blocks import Indexes
+from storage.blocks import Indexes, without_marks
 from storage.database import Database, DatabaseCorruptError
 from storage.schema.codec import typed_id
 
@@ -34,7 +34,7 @@ def stage(
 ) -> None:
     batch = database.batch()
     ids = ids or [bytes(32)] * max((index + 1 for _, index in trail), default=0)
-    indexes.stage(batch, height, ids, seen or {}, expired, dict.fromkeys(trail, b""))
+    indexes.stage(batch, height, ids, seen or {}, expired, without_marks(trail, len(ids)))
     database.write(batch)
     indexes.apply(seen or {}, expired)
 

@@ -95,7 +95,7 @@ class Executed:
     prepared: PreparedState
     seen: dict[int, tuple[bytes, ...]]
     expired: tuple[tuple[int, int], ...]
-    trail: dict[tuple[bytes, int], bytes]
+    trail: list[dict[bytes, bytes]]
     validators: ValidatorSet
 
 
@@ -122,7 +122,7 @@ def execute(
         prepared=prepared,
         seen={minute: tuple(sorted(ids)) for minute, ids in minutes.items()},
         expired=indexes.expired_seen(header.time_ms // 60_000, 4),
-        trail=dict.fromkeys(trail_of(transactions, outcomes), b""),
+        trail=[{transaction.body.signers[0]: b""} for transaction in transactions],
         validators=validators,
     )
 

@@ -181,6 +181,7 @@ class SmallLedger:
         self.seen -= set(execution.expired)
         for index, transaction in enumerate(transactions):
             self.places[transaction.id] = (header.height, index)
-        for subject, index in execution.trail:
-            self.subjects.setdefault(subject, []).append((header.height, index))
+        for index, subjects in enumerate(execution.trail):
+            for subject in subjects:
+                self.subjects.setdefault(subject, []).append((header.height, index))
         return execution

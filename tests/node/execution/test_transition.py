@@ -92,8 +92,7 @@ def test_the_trail_names_everybody_and_everything_that_an_outcome_concerns() -> 
     story.time_ms += 2
     served = story.serve(access)
 
-    subjects = {subject for subject, index in permitted.trail if index == 0}
-    assert subjects == {access, story.record, story.pia.key, story.ben.key, consent}
+    assert set(permitted.trail[0]) == {access, story.record, story.pia.key, story.ben.key, consent}
     assert served.code == "ok"
     assert len(list(story.ledger.trail(access))) == 2
 
@@ -104,7 +103,7 @@ def test_a_refusal_that_concerns_nobody_else_concerns_its_first_signer() -> None
 
     execution = story.ledger.append([unknown], story.time_ms + 1)
 
-    assert list(execution.trail) == [(story.pia.key, 0)]
+    assert [list(subjects) for subjects in execution.trail] == [[story.pia.key]]
 
 
 def test_seen_ids_stand_as_one_digest_for_each_minute_of_expiry() -> None:

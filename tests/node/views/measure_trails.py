@@ -16,7 +16,7 @@ from node.views.trail import audit, audit_network
 from storage.ledger import TrailPages
 from storage.schema.access import ReceiveAccess, RequestAccess, ServeAccess
 from storage.schema.codec import encode
-from storage.schema.trail import TRAIL_HEADS, concerned, subjects_of
+from storage.schema.trail import TRAIL_HEADS, named_in
 from storage.schema.transaction import derived_id
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
@@ -69,15 +69,15 @@ def cost_of_heads(story: Story) -> str:
         story.register(patient)
     permitted = story.request().events[0]
     outcomes = [(replace(permitted, patient=patient.key),) for patient in patients]
-    state, ben, times_s = story.ledger.state, story.ben.key, []
+    state, times_s = story.ledger.state, []
     for round_ in range(20):
         began_s = time.process_time()
         heads = Trails(Overlay(state), story.ledger.head.header)
-        for position, events in enumerate(outcomes):
-            heads.add(position, subjects_of(events), concerned(events, ben), bytes([round_]) * 32)
+        for events in outcomes:
+            heads.add(*named_in(events), bytes([round_]) * 32)
         prepared = state.prepare(heads.writes())
         times_s.append(time.process_time() - began_s)
-    mark, head = max(map(len, heads.entries.values())), len(encode(TRAIL_HEADS.get(state, story.pia.key)))
+    mark, head = max(map(len, heads.entries[0].values())), len(encode(TRAIL_HEADS.get(state, story.pia.key)))
     return (
         f"a transaction: {1e6 * median(times_s) / len(prepared.writes):.1f} µs and {mark} to {head} bytes more; "
         f"a patient's head: {33 + head} bytes, once"
