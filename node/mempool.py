@@ -81,11 +81,10 @@ class Mempool:
         return True
 
     def _check_limits(self, transaction: Transaction) -> None:
-        payer = transaction.body.payer
-        held = sum(len(queues.get(payer, ())) for queues in self._all)
-        if len(self._by_id) >= self._transactions_max or self._bytes + len(transaction.envelope) > self._bytes_max:
-            raise MempoolFullError(f"{len(self._by_id)} transactions are already pending")
-        if held >= self._transactions_max // 2:
+        count, payer, share = len(self._by_id), transaction.body.payer, self._transactions_max // 2
+        if count >= self._transactions_max or self._bytes + len(transaction.envelope) > self._bytes_max:
+            raise MempoolFullError(f"{count} transactions are already pending")
+        if count >= share and (held := sum(len(queues.get(payer, ())) for queues in self._all)) >= share:
             raise MempoolFullError(f"{held} transactions that {payer} pays for are waiting already")
 
     def by_leaf(self, leaf: bytes) -> Transaction | None:
