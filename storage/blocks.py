@@ -27,6 +27,7 @@ from storage.database import (
     DatabaseCorruptError,
     HistoryError,
     Reader,
+    stage_all,
 )
 from storage.merkle import list_tree
 from storage.schema import block as schema
@@ -348,19 +349,16 @@ class Indexes:
         trail: Marks,
     ) -> None:
         """Add a block's entries to the batch that commits it."""
-        put, place = batch.put, height.to_bytes(8, "big")
+        place = height.to_bytes(8, "big")
         places = [place + index.to_bytes(4, "big") for index in range(len(ids))]
-        for tx_id, its_place in zip(ids, places, strict=True):
-            put(TX_INDEX + tx_id, its_place)
+        stage_all(batch, TX_INDEX, [dict(zip(ids, places, strict=True))])
+        stage_all(batch, TRAIL, trail, places)
         for minute, minute_ids in seen.items():
-            put(SEEN + minute.to_bytes(8, "big") + place, b"".join(minute_ids))
+            batch.put(SEEN + minute.to_bytes(8, "big") + place, b"".join(minute_ids))
             if self._expiries is not None:
                 self._expiries.add(minute_ids, minute)
         for minute, seen_height in expired:
             batch.delete(SEEN + minute.to_bytes(8, "big") + seen_height.to_bytes(8, "big"))
-        for marks, its_place in zip(trail, places, strict=True):
-            for subject, mark in marks.items():
-                put(TRAIL + subject + its_place, mark)
 
     def unstage(
         self, batch: Any, height: int, expiries: Sequence[tuple[bytes, int]], trail: Sequence[tuple[bytes, int]]

@@ -447,6 +447,66 @@ static PyObject *store_records(PyObject *Py_UNUSED(module), PyObject *arguments)
     return rest ? Py_BuildValue("NK", rest, end) : NULL;
 }
 
+/* ---- Filling a batch (database.py). LevelDB inserts keys faster if each is close to the previous one ---- */
+
+enum { RANGES = 1 << 12 };
+
+static int range_of(PyObject *key) {
+    const unsigned char *bytes = (const unsigned char *)PyBytes_AS_STRING(key);
+    return PyBytes_GET_SIZE(key) ? bytes[0] << 4 | bytes[1] >> 4 : 0; /* A zero follows the last byte. */
+}
+
+static PyObject *joined(PyObject *area, PyObject *key, PyObject *ending) {
+    Py_ssize_t one = PyBytes_GET_SIZE(area), two = one + PyBytes_GET_SIZE(key);
+    PyObject *whole = PyBytes_FromStringAndSize(NULL, two + PyBytes_GET_SIZE(ending));
+    if (!whole) return NULL;
+    memcpy(PyBytes_AS_STRING(whole), PyBytes_AS_STRING(area), one);
+    memcpy(PyBytes_AS_STRING(whole) + one, PyBytes_AS_STRING(key), two - one);
+    memcpy(PyBytes_AS_STRING(whole) + two, PyBytes_AS_STRING(ending), PyBytes_GET_SIZE(ending));
+    return whole;
+}
+
+/* Returns whole keys and their values in turns, sorted by the first bits of the keys. No Python runs in between. */
+static PyObject **sorted_entries(PyObject *area, PyObject *groups, PyObject *endings, Py_ssize_t *count) {
+    Py_ssize_t starts[RANGES + 1] = {0}, size = PyTuple_GET_SIZE(groups);
+    PyObject *key, *value;
+    int fits = size == PyTuple_GET_SIZE(endings);
+    for (Py_ssize_t each = 0; fits && each < size; each++) {
+        fits = PyDict_Check(PyTuple_GET_ITEM(groups, each)) && PyBytes_Check(PyTuple_GET_ITEM(endings, each));
+        for (Py_ssize_t at = 0; fits && PyDict_Next(PyTuple_GET_ITEM(groups, each), &at, &key, NULL);)
+            if ((fits = PyBytes_Check(key))) starts[range_of(key) + 1]++;
+    }
+    if (!fits) return (PyObject **)refuse("it takes dictionaries with bytes as keys, and an ending for each");
+    for (int range = 0; range < RANGES; range++) starts[range + 1] += starts[range];
+    PyObject **entries = PyMem_Calloc(*count = starts[RANGES], 2 * sizeof(PyObject *));
+    if (!entries) return (PyObject **)PyErr_NoMemory();
+    for (Py_ssize_t each = 0; each < size; each++)
+        for (Py_ssize_t at = 0; PyDict_Next(PyTuple_GET_ITEM(groups, each), &at, &key, &value);) {
+            PyObject **entry = entries + 2 * starts[range_of(key)]++;
+            entry[1] = Py_NewRef(value);
+            if (!(entry[0] = joined(area, key, PyTuple_GET_ITEM(endings, each)))) return entries;
+        }
+    return entries;
+}
+
+static PyObject *stage_all(PyObject *Py_UNUSED(module), PyObject *arguments) {
+    PyObject *put_one, *delete_one, *area, *groups, *endings;
+    Py_ssize_t count;
+    if (!PyArg_ParseTuple(arguments, "OOSO!O!", &put_one, &delete_one, &area, &PyTuple_Type, &groups, &PyTuple_Type, &endings))
+        return NULL;
+    PyObject **entries = sorted_entries(area, groups, endings, &count);
+    if (!entries) return NULL;
+    int failed = PyErr_Occurred() != NULL;
+    for (PyObject **entry = entries; entry < entries + 2 * count; entry += 2) {
+        int deletes = entry[1] == Py_None;
+        PyObject *result = failed ? NULL : PyObject_Vectorcall(deletes ? delete_one : put_one, entry, 2 - deletes, NULL);
+        failed = !result;
+        Py_XDECREF(result), Py_XDECREF(entry[0]), Py_XDECREF(entry[1]);
+    }
+    PyMem_Free(entries);
+    return failed ? NULL : Py_NewRef(Py_None);
+}
+
 /* ---- Memory for Python's objects ----
  * A block creates and frees some megabytes of objects. Python returns each empty arena to the system at once, and gets
  * small pages for the next one. Here arenas come in huge pages, and a few empty ones are kept. */
@@ -509,6 +569,7 @@ static PyMethodDef functions[] = {
     {"set_hashes", set_hashes, METH_VARARGS, NULL},
     {"finder", new_finder, METH_VARARGS, NULL},
     {"store_records", store_records, METH_VARARGS, NULL},
+    {"stage_all", stage_all, METH_VARARGS, NULL},
     {"use_huge_pages", use_huge_pages, METH_NOARGS, NULL},
     {NULL, NULL, 0, NULL},
 };

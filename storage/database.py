@@ -26,13 +26,18 @@ import errno
 import os
 import re
 import shutil
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Self
 
 import plyvel
+
+from storage.merkle import list_tree
+
+if list_tree.IS_COMPILED:
+    from storage import compiled
 
 HEADER, CERTIFICATE, RESULT, BODY, OUTCOMES = b"h", b"c", b"r", b"e", b"o"
 TX_INDEX, STATE, SEEN, TRAIL, EPOCH, HISTORY, META = b"t", b"s", b"n", b"a", b"v", b"f", b"m"
@@ -277,6 +282,21 @@ class Database(Reader):
     def close(self) -> None:
         """Close the folder."""
         self._source.close()
+
+
+def stage_all(
+    batch: Any, area: bytes, groups: Sequence[Mapping[bytes, bytes | None]], endings: Sequence[bytes] = (b"",)
+) -> None:
+    """Add dictionaries of entries to a batch, each with an ending for its keys. None deletes an entry.
+
+    The compiled part roughly sorts the keys, because LevelDB then inserts them faster.
+    """
+    if list_tree.IS_COMPILED:
+        compiled.stage_all(batch.put, batch.delete, area, tuple(groups), tuple(endings))
+        return
+    for group, ending in zip(groups, endings, strict=True):
+        for key, value in group.items():
+            batch.delete(area + key + ending) if value is None else batch.put(area + key + ending, value)
 
 
 @contextmanager

@@ -21,7 +21,7 @@ from threading import Lock, RLock
 from typing import Any, Self, TypeVar
 from zlib import crc32
 
-from storage.database import AREAS, STATE, Database, DatabaseCorruptError, Reader
+from storage.database import AREAS, STATE, Database, DatabaseCorruptError, Reader, stage_all
 from storage.merkle import list_tree
 from storage.merkle.list_tree import EMPTY_ROOT, HASH_BYTES, digest
 from storage.merkle.state_tree import (
@@ -286,12 +286,7 @@ class State:
         if self._kept is not None:
             changed = prepared.tree.levels[0]
             self._kept.append(changed if prepared.base is self._tree else {**prepared.base.hashes(), **changed})
-        put = batch.put
-        for key_hash, value in zip(prepared.key_hashes, prepared.writes.values(), strict=True):
-            if value is None:
-                batch.delete(STATE + key_hash)
-            else:
-                put(STATE + key_hash, value)
+        stage_all(batch, STATE, [dict(zip(prepared.key_hashes, prepared.writes.values(), strict=True))])
 
     def apply(self, prepared: PreparedState) -> None:
         """Make the prepared state the current one, after its batch was written."""

@@ -3,14 +3,14 @@
 Leaves and inner nodes are hashed with different prefixes, so that nobody can present an inner node as a leaf. All
 functions are pure. Sizes and indexes count leaves, and hashes have 32 bytes.
 
-``storage/compiled.c`` repeats the hot loops of this module and of the state tree. The Python defines the results.
+``storage/compiled.c`` repeats the hot loops of this module and of the state. The Python defines the results.
 """
 
 from collections.abc import Iterable, Sequence
 from hashlib import sha256
 
 # The beginning of the SHA-256 of compiled.c. A build from any other source is not used.
-COMPILED_SOURCE = "87f2b7f6494561a7"
+COMPILED_SOURCE = "f46644464d4824c6"
 try:
     from storage import compiled
 except ImportError:

@@ -12,6 +12,7 @@ from statistics import mode
 
 import pytest
 
+from storage.database import stage_all
 from storage.merkle import list_tree
 from storage.merkle.state_tree import NODE_BYTES, PreparedTree, StateTree, entry_leaves
 from storage.schema.declaring import _getter, _make_key
@@ -54,6 +55,14 @@ class Stored:
     def apply(self, prepared: PreparedTree) -> None:
         self.tree.apply(prepared)
         self.contents |= {path: content for path, (_, content) in prepared.subtrees.items()}
+
+
+class Batch(list):
+    def put(self, key: bytes, value: bytes) -> None:
+        self.append((key, value))
+
+    def delete(self, key: bytes) -> None:
+        self.append((key, None))
 
 
 def test_the_compiled_part_is_in_use() -> None:
@@ -233,3 +242,47 @@ def test_a_record_that_exceeds_its_space_is_neither_read_nor_written(start: int,
     assert compiled.finder(cache, lambda *_: None)(0, bytes(32)) is None
     assert compiled.store_records(cache, subtrees, 1) == (subtrees, 1)
     assert compiled.store_records(cache, subtrees, 2**64 - 1)[0] == subtrees
+
+
+def test_a_batch_gets_the_same_entries_as_in_python_and_roughly_sorted(seed: int) -> None:
+    random = Random(seed)
+    keys = [random.randbytes(random.choice([0, 1, 2, 32, 32])) for _ in range(150)]
+    groups = [random_writes(random, keys) for _ in range(random.choice([0, 1, 30]))]
+    endings = [random.randbytes(random.choice([0, 12])) for _ in groups]
+    staged, expected = Batch(), Batch()
+
+    stage_all(staged, b"a", groups, endings)
+    in_python(stage_all, expected, b"a", groups, endings)
+
+    assert sorted(staged, key=repr) == sorted(expected, key=repr)
+    assert dict(staged) == dict(expected)
+    first_bytes = [key[1] for key, _ in staged if len(key) > 32]
+    assert first_bytes == sorted(first_bytes)
+
+
+@pytest.mark.parametrize(
+    ("groups", "endings"), [([{}], []), ([], [b""]), ([[]], [b""]), ([{"text": b""}], [b""]), ([{b"k": b""}], [None])]
+)
+def test_entries_that_do_not_fit_their_endings_are_refused_before_any_is_staged(groups: list, endings: list) -> None:
+    batch = Batch()
+
+    with pytest.raises(ValueError, match="an ending for each"):
+        stage_all(batch, b"a", groups, endings)
+
+    assert batch == []
+
+
+def test_staging_ends_at_the_first_error_and_keeps_no_value() -> None:
+    value, tried = bytes(100), []
+
+    def refuse(key: bytes, _value: bytes) -> None:
+        tried.append(key)
+        raise KeyError(key)
+
+    group = {b"1": value, b"2": value}
+    references = sys.getrefcount(value)
+
+    with suppress(KeyError):
+        compiled.stage_all(refuse, refuse, b"a", (group,), (b"",))
+
+    assert (tried, sys.getrefcount(value)) == ([b"a1"], references)
