@@ -59,8 +59,8 @@ _WORDS: dict[Language, dict[str, str]] = {
         "more": "Further events: {count}.",
         "look": "Sign in to see more: {link}",
         "look.plain": "Sign in to CareTrace to see more.",
-        "end": "We never ask for your printed sheet or your passphrase by e-mail or by phone. You can turn these "
-        'messages off under "My key".',
+        "end": "We never ask for your recovery code or your passphrase by e-mail or by phone. You can turn these "
+        'messages off under "Account".',
     },
     "de": {
         "subject": "CareTrace: Es gibt Neues",
@@ -91,8 +91,8 @@ _WORDS: dict[Language, dict[str, str]] = {
         "more": "Weitere Ereignisse: {count}.",
         "look": "Melden Sie sich an, um mehr zu sehen: {link}",
         "look.plain": "Melden Sie sich bei CareTrace an, um mehr zu sehen.",
-        "end": "Wir fragen nie per E-Mail oder Telefon nach Ihrem gedruckten Blatt oder Ihrem Passwort. Unter "
-        "„Mein Schlüssel“ können Sie diese Nachrichten abschalten.",
+        "end": "Wir fragen nie per E-Mail oder Telefon nach Ihrem Wiederherstellungscode oder Ihrem Passwort. Unter "
+        "„Konto“ können Sie diese Nachrichten abschalten.",
     },
 }
 # The words for the reader of a message, and for a person for whom they act.

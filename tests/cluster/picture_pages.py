@@ -30,10 +30,10 @@ def main() -> None:
 
         phone.resize(WIDTH, HEIGHT)
         sign_in(phone, pages["north"], "patient")
-        phone.press("nav a", "Who saw it")
+        phone.press("nav a", "Activity")
         phone.see("[data-came=read]", "3 diagnoses and 10 laboratory results")
         take(phone, "who-saw-my-data")
-        phone.press("nav a", "Who may")
+        phone.press("nav a", "Sharing")
         phone.press("#let-in")
         phone.press(".choice", "Dr Ben Osei")
         phone.run("document.activeElement.blur()")

@@ -43,7 +43,7 @@ def test_a_physician_asks_and_reads_what_the_patient_allows(pages: dict[str, str
         phone.open(pages["north"])
         phone.press("#try-patient")
         phone.see("#said", "You are signed in")
-        phone.press("nav a", "Who may")
+        phone.press("nav a", "Sharing")
         asked = phone.see(".request", SAID)
         assert "Dr Ben Osei asks to read your diagnoses, medicines, allergies, and laboratory results until" in asked
         check(phone)
@@ -70,7 +70,7 @@ def test_who_decides_for_a_patient_answers_a_request(newest: RunningNetwork, pag
 
     with browsing() as his:
         sign_in(his, pages["north"], newest, "tim")
-        his.press("nav a", "My key")
+        his.press("nav a", "Account")
         his.press("a", "For whom I act")
         his.see(f"[data-patient='{vera}']", "1 request waits for an answer")
         check(his)

@@ -26,7 +26,7 @@ def test_a_care_team_reads_what_the_patient_allows_until_somebody_is_taken_out(n
 
     with browsing() as phone:
         sign_in(phone, pages["north"], network, "ines")
-        phone.press("nav a", "Who may")
+        phone.press("nav a", "Sharing")
         phone.press("a", "My care team")
         phone.see(".none", "You have no care team yet")
         phone.write("[name=code]", ben)
@@ -57,7 +57,7 @@ def test_what_was_chosen_stays_when_somebody_is_named_by_their_code(network: Run
 
     with browsing() as phone:
         sign_in(phone, pages["north"], network, "ella")
-        phone.press("nav a", "Who may")
+        phone.press("nav a", "Sharing")
         phone.press("#let-in")
         phone.press("#grant .choice", "Only laboratory results")
         phone.press("#grant .choice", "A year")

@@ -71,7 +71,7 @@ def test_a_patient_claims_their_file_on_their_phone_and_the_hospital_knows_who_h
 
         phone.see("#said", "has registered you")
         check(phone, NOT_KNOWN_YET)
-        phone.press("nav a", "My key")
+        phone.press("nav a", "Account")
         assert own_code(phone) == did
     assert [(each["by"], each["evidence"]) for each in ask(town, "patient checks 4712")["checks"]] == [
         ("Carla Roth", "photo-id")

@@ -26,7 +26,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
     with browsing() as hers, browsing("de") as his:
         sign_in(hers, pages["north"], network, "olga")
         sign_in(his, pages["south"], network, "tim")
-        hers.press("nav a", "My key")
+        hers.press("nav a", "Account")
         hers.press("a", "Who can act for me")
         hers.see(".none", "Nobody can act for you")
         hers.press("summary", "Let somebody act for me")
@@ -42,7 +42,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         (consent,) = network.ask("consent", "list", "--patient", "olga", "--node", "north")["consents"]
         assert (consent["patient"], consent["delegate"]) == (olga, tim)
 
-        hers.press("nav a", "My key")
+        hers.press("nav a", "Account")
         hers.press("a", "If I lose my key")
         hers.press("summary", "Choose people")
         hers.write("[name=party0]", tim)
@@ -52,7 +52,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         hers.see("#parties", f"{tim[-6:]} and Person …{uma[-6:]}")
 
         name_a_new_key(his, olga, new_key)
-        hers.press("nav a", "Who saw it")
+        hers.press("nav a", "Activity")
         hers.see("#new-key", "Somebody wants to replace your key")
         check(hers, NOT_CLOSE)
         hers.press("#new-key a")
@@ -81,16 +81,16 @@ def test_a_physician_opens_the_pages_of_a_patient_for_whom_they_act(network: Run
     with browsing() as his:
         sign_in(his, pages["south"], network, "ben")
         his.see("h1", "My patients")
-        his.press("nav a", "My key")
+        his.press("nav a", "Account")
         his.press("a", "For whom I act")
         his.press(f"[data-patient='{vera}'] .act-for")
-        his.see("h1", "Who saw my data")
+        his.see("h1", "Activity")
         his.see(".emergency", SAID)
         check(his, NOT_CLOSE)
         his.press("nav a", "Records")
         his.press("[data-kind=laboratory] .show")
         his.see("[data-kind=laboratory] tbody th")
-        his.press("nav a", "Who may")
+        his.press("nav a", "Sharing")
         his.press("#let-in")
         his.press(".choice", "West Hospital")
         his.press("#grant button")
@@ -183,11 +183,11 @@ def leave_the_ended_delegation(phone: Browser) -> None:
     phone.see("#acts-ended", "You can no longer act for")
     check(phone, NO_LONGER)
     phone.press("#acts-ended button")
-    phone.see("h1", "Who saw my data")
+    phone.see("h1", "Activity")
     phone.run("history.back()")
     phone.see("#acts-ended")
     phone.press("#acts-ended button")
-    phone.see("h1", "Who saw my data")
+    phone.see("h1", "Activity")
 
 
 def open_a_page_offline(phone: Browser) -> None:

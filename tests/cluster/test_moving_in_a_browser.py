@@ -32,7 +32,7 @@ def test_a_patient_follows_her_physician_and_moves_with_the_new_hospitals_desk(t
         phone.press("[data-moved] .yes")
         phone.see("#said", "may continue at West Hospital")
 
-        phone.press("nav a", "My key")
+        phone.press("nav a", "Account")
         phone.press("a", "My hospital")
         phone.see("#choose-hospital")
         phone.run("document.querySelector('[name=member]').value = 'east'")

@@ -147,7 +147,7 @@ def test_who_has_a_key_file_signs_in_by_a_wrong_clock_and_checks_a_proof(
         phone.press("#open button")
         phone.see("#said", "Sie sind angemeldet")
         phone.open(pages["north"])  # The browser has kept the key.
-        phone.see("h1", "Wer hat meine Daten gesehen?")
+        phone.see("h1", "Zugriffe")
 
         phone.press("#foot a", "Ist eine Datei echt?")
         phone.write("#proof", str(proof))
@@ -180,7 +180,7 @@ def test_who_signs_out_leaves_neither_records_nor_a_key_to_who_comes_next(
     with browsing() as shared:
         shared.resize(*DESKTOP)
         sign_in(shared, pages["north"], "patient")
-        shared.press("nav a", "My key")
+        shared.press("nav a", "Account")
         patient = own_code(shared)
         before = count_readings(network, patient)
         shared.press("nav a", "Records")
@@ -201,7 +201,7 @@ def test_who_signs_out_leaves_neither_records_nor_a_key_to_who_comes_next(
 def test_whoever_comes_next_is_not_told_what_was_still_being_signed(pages: dict[str, str]) -> None:
     with browsing() as shared:
         sign_in(shared, pages["north"], "patient")
-        shared.press("nav a", "Who may")
+        shared.press("nav a", "Sharing")
         shared.press("#let-in")
         shared.press(".choice", "West Hospital")
         shared.run(HOLD, "/v1/transactions")
@@ -255,7 +255,7 @@ def test_who_signs_in_at_another_hospital_is_told_where_to_read_and_leaves_no_tr
 ) -> None:
     with browsing() as phone:
         sign_in(phone, pages["south"], "patient")
-        phone.press("nav a", "My key")
+        phone.press("nav a", "Account")
         patient = own_code(phone)
         before = count_readings(network, patient)
         phone.press("nav a", "Records")
@@ -268,7 +268,7 @@ def test_who_signs_in_at_another_hospital_is_told_where_to_read_and_leaves_no_tr
 def test_the_end_of_a_code_stays_on_one_line_at_any_width(pages: dict[str, str]) -> None:
     with browsing() as phone:
         sign_in(phone, pages["north"], "patient")
-        phone.press("nav a", "My key")
+        phone.press("nav a", "Account")
         phone.see("#my-code")
         assert phone.run(BROKEN) == []
 
@@ -290,7 +290,7 @@ def test_a_patient_with_firefox_lets_a_hospital_in_reads_and_takes_it_back(
         phone.open(pages["north"] + "#records")  # The browser has kept the key.
         phone.press("[data-kind=laboratory] .show")
         phone.see("[data-kind=laboratory] tbody th", "Glucose")
-        phone.press("nav a", "Who may")
+        phone.press("nav a", "Sharing")
         phone.press("#let-in")
         phone.press(".choice", "West Hospital")
         phone.press("#grant button")
@@ -317,7 +317,7 @@ def sign_in(browser: Browser, page: str, kind: str) -> None:
 
 
 def sign_out(browser: Browser) -> None:
-    browser.press("nav a", "My key")
+    browser.press("nav a", "Account")
     browser.press("#sign-out")
     browser.press("#sign-out-sure")
     browser.see("#said", "You are signed out")
@@ -342,7 +342,7 @@ def read(ward: Browser, kind: str, title: str) -> None:
 
 
 def see_the_emergency(phone: Browser) -> None:
-    phone.press("nav a", "Who saw it")
+    phone.press("nav a", "Activity")
     told = phone.see(".emergency", SAID)
     assert "Dr Ben Osei opened your records without asking you." in told
     assert "North Hospital will decide by" in told
@@ -358,7 +358,7 @@ def see_the_emergency(phone: Browser) -> None:
 
 
 def let_the_physician_in(phone: Browser) -> None:
-    phone.press("nav a", "Who may")
+    phone.press("nav a", "Sharing")
     phone.see(".none", "Nobody may read your records now")
     check(phone)
     # Three taps: what and how long are chosen already.
@@ -382,7 +382,7 @@ def find_the_patient(ward: Browser, *expected: str) -> None:
 
 
 def take_it_back(phone: Browser) -> None:
-    phone.press("nav a", "Who saw it")
+    phone.press("nav a", "Activity")
     phone.press(".stop")
     phone.see("h1", "Dr Ben Osei may read. Stop this?")
     phone.connect(is_connected=False)
@@ -394,7 +394,7 @@ def take_it_back(phone: Browser) -> None:
     phone.see("h1", "Dr Ben Osei may no longer read")
     phone.see("#stopped", "You ended it")
     check(phone, "ERR_INTERNET_DISCONNECTED")
-    phone.press("a", "Who saw my data")
+    phone.press("a", "Activity")
     phone.see("[data-came=read]", "You no longer allow this")
     assert phone.run("return document.querySelector('.stop')") is None
 

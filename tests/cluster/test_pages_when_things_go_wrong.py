@@ -50,7 +50,7 @@ def page(own_network: RunningNetwork) -> str:
 def choose(phone: Browser, page: str, network: RunningNetwork, hospital: str) -> None:
     """Sign pia in. On the page *Let somebody in*, choose a hospital."""
     sign_in(phone, page, network, "pia")
-    phone.press("nav a", "Who may")
+    phone.press("nav a", "Sharing")
     phone.press("#let-in")
     phone.press(".choice", hospital)
 
@@ -90,15 +90,15 @@ def test_what_was_signed_before_somebody_signed_out_is_done_when_they_come_back(
 ) -> None:
     with browsing() as phone:
         sign_in(phone, page, own_network, "pia")
-        phone.press("nav a", "My key")
+        phone.press("nav a", "Account")
         phone.see("#sign-out")  # Without a connection, only pages open that were open before.
-        phone.press("nav a", "Who may")
+        phone.press("nav a", "Sharing")
         phone.press("#let-in")
         phone.press(".choice", "South Hospital")
         phone.connect(is_connected=False)
         phone.press("#grant > button")
         see_kept(phone)
-        phone.press("nav a", "My key")
+        phone.press("nav a", "Account")
         phone.press("#sign-out")
         phone.press("#sign-out-sure")
         phone.see("#said", "You are signed out")
@@ -155,7 +155,7 @@ def test_what_a_patient_has_unfolded_stays_open_when_they_come_back_later(
         phone.press("nav a", "Records")
         phone.press(".show")
         phone.see("tbody th")
-        phone.press("nav a", "Who saw it")
+        phone.press("nav a", "Activity")
         phone.press("summary", "You yourself")
         phone.see("details[open] li")
         phone.run(COMES_BACK_LATER)
@@ -199,7 +199,7 @@ def test_a_window_that_keeps_nothing_says_so_and_works_all_the_same(
         phone.begin_pages_with(private_window)
         choose_key(phone, page, own_network, "pia")
         phone.see("#said", "You are signed in until you close this page")
-        phone.press("nav a", "My key")
+        phone.press("nav a", "Account")
         phone.press("#sign-out")
         phone.press("#sign-out-sure")
         phone.see("#said", "You are signed out")
@@ -208,7 +208,7 @@ def test_a_window_that_keeps_nothing_says_so_and_works_all_the_same(
 def test_a_page_stays_though_the_one_before_it_is_still_loading(own_network: RunningNetwork, page: str) -> None:
     with browsing() as phone:
         sign_in(phone, page, own_network, "pia")
-        phone.press("nav a", "My key")
+        phone.press("nav a", "Account")
         phone.see("#my-code")
         phone.run(SLOW_TRAIL)
         phone.run("location.hash = '#seen'")

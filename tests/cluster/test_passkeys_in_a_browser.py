@@ -102,7 +102,7 @@ def test_a_patient_registers_with_a_passkey_and_locks_a_thief_out_at_the_second_
         tablet.open(f"{north}#allowed")  # As from a link in an e-mail.
         tablet.press("#touch")
         tablet.see("main[data-page=allowed]")
-        tablet.press("nav a", "Who saw it")
+        tablet.press("nav a", "Activity")
         tablet.see(".emergency", SAID)
         read_the_mail_and_turn_it_off(tablet, network)
         share_the_device(tablet, of_tablet)
@@ -143,7 +143,7 @@ def mail_with(network: RunningNetwork, words: str) -> str:
 
 
 def ask_for_mail(phone: Browser, network: RunningNetwork) -> None:
-    phone.press("nav a", "My key")
+    phone.press("nav a", "Account")
     phone.press("main a", "Tell me by e-mail")
     phone.write("#choose [name=address]", " Vera@Straße.example")
     check(phone, UNKNOWN_KEY)
@@ -168,7 +168,7 @@ def read_the_mail_and_turn_it_off(tablet: Browser, network: RunningNetwork) -> N
 
 
 def begin_a_new_key_and_lose_power(tablet: Browser) -> None:
-    tablet.press("nav a", "My key")
+    tablet.press("nav a", "Account")
     tablet.press("#to-openers")
     tablet.see("#other-copy", "has confirmed")
     assert tablet.run("return document.querySelectorAll('#boxes li').length") == 3
@@ -183,7 +183,7 @@ def begin_a_new_key_and_lose_power(tablet: Browser) -> None:
 
 def share_the_device(tablet: Browser, authenticator: str) -> None:
     """Another member of the family makes a passkey, which does not replace the first. Then they start again."""
-    tablet.press("nav a", "My key")
+    tablet.press("nav a", "Account")
     tablet.press("#sign-out")
     tablet.press("#sign-out-sure")
     tablet.press("#new-here")
@@ -229,7 +229,7 @@ def test_a_key_file_gets_a_passkey_and_remains_where_passkeys_have_no_secret(
         phone.press("#add button")
         phone.see("#boxes [data-kind=passkey]")
         phone.press("summary", "hinzufügen")
-        phone.press("#add .choice", "Blatt zum Drucken")
+        phone.press("#add .choice", "Wiederherstellungscode zum Drucken")
         phone.press("#add button")
         sheet = sheet_of(phone)
         phone.press("#printed")

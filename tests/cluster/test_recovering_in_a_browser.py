@@ -71,14 +71,14 @@ def test_who_has_lost_their_phone_sees_their_old_data_again(network: RunningNetw
         phone.press("nav a", "Records")
         phone.press("[data-kind=laboratory] .show")
         phone.see("[data-kind=laboratory] tbody th")
-        phone.press("nav a", "My key")
+        phone.press("nav a", "Account")
         assert own_code(phone) == olga
 
 
 def choose_who_can_help(network: RunningNetwork, page: str, *parties: str) -> None:
     with browsing() as old_phone:
         sign_in(old_phone, page, network, "olga")
-        old_phone.press("nav a", "My key")
+        old_phone.press("nav a", "Account")
         old_phone.press("a", "If I lose my key")
         old_phone.press("summary", "Choose people")
         for number, party in enumerate(parties):

@@ -78,7 +78,7 @@ def test_a_patient_registers_on_their_phone_and_signs_in_again_with_the_printed_
         phone.see(".none", "No reading by others through CareTrace")
         check(phone, NOT_KNOWN_YET)
 
-        phone.press("nav a", "My key")
+        phone.press("nav a", "Account")
         assert own_code(phone) == did
         sign_in_with_the_printed_key(phone, tmp_path)
 
@@ -119,7 +119,7 @@ def sign_in_with_the_printed_key(phone: Browser, folder: Path) -> None:
     phone.see("#sheet", "Passphrase of")
     check(phone)
     phone.picture(folder / "sheet.png")
-    phone.press("nav a", "My key")
+    phone.press("nav a", "Account")
     phone.press("#sign-out")
     phone.press("#sign-out-sure")
     phone.write("[name=file]", str(folder / "sheet.png"))

@@ -30,7 +30,7 @@ def joined(network):
 
 
 def open_page(phone):
-    phone.press("nav a", "Who may")
+    phone.press("nav a", "Sharing")
     phone.press("a", "Research")
     phone.see("#research-facts", "may recognise you")
 

@@ -224,7 +224,7 @@ def judge(pc: Browser) -> None:
 
 def agree(pc: Browser, number: str) -> None:
     pc.resize(*PHONE)
-    pc.press("nav a", "Agree")
+    pc.press("nav a", "Confirm a colleague")
     pc.write("[name=number]", number.upper())
     pc.press("#vouch button")
     pc.see("#refused", "Dr Kenji Ito")

@@ -1,4 +1,4 @@
-// "Who saw my data" from protocol version 3 on, with proofs from real ledgers (`trail_samples.py`) and a hospital that lies.
+// "Activity" from protocol version 3 on, with proofs from real ledgers (`trail_samples.py`) and a hospital that lies.
 import assert from 'node:assert/strict';
 import { webcrypto } from 'node:crypto';
 import { readFileSync } from 'node:fs';
