@@ -18,6 +18,6 @@ export default [
   },
   { files: ['node/web/**'], languageOptions: { globals: globals.browser } },
   { files: ['scripts/**'], languageOptions: { globals: globals.node } },
-  // Tests run in Node.js, with a small document of their own.
+  // Tests run in Node.js, with the document of jsdom.
   { files: ['tests/**'], languageOptions: { globals: { ...globals.node, ...globals.browser } } },
 ];

@@ -1,5 +1,6 @@
 // What all pages are made of. Text goes in as text, never as HTML.
 import { hasWords, loadMoreWords, words } from '../words/words.js';
+import { element } from './template.js';
 
 const SVG = 'http://www.w3.org/2000/svg';
 const ROWS_AT_ONCE = 100;
@@ -17,7 +18,7 @@ export function h(tag, attributes = {}, ...children) {
   return made;
 }
 export const present = (children) =>
-  children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false);
+  children.flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false).map(element);
 
 export function drawn(tag, attributes, ...children) {
   const made = document.createElementNS(SVG, tag);
@@ -59,7 +60,7 @@ export const isMissingScript = (error) => error instanceof TypeError && /importe
 
 /** What went wrong, as a sentence that says what to do. */
 export function troubleWords(error) {
-  if (isMissingScript(error)) return words('app.notLoaded');
+  if (isMissingScript(error) || error.code === 'page_not_loaded') return words('app.notLoaded');
   const key = `trouble.${error.code}`;
   if (error.code && hasWords(key)) return words(key, error.facts);
   return words('trouble.other', { detail: error.message, code: error.code ?? error.name });

@@ -26,13 +26,14 @@ let hasMore = false;
 // What was asked for last: somebody may choose a language while a page still loads words of another.
 let wanted = spoken;
 let isMoreWanted = false;
+const subjects = new Set();
 
 export const language = () => spoken;
 async function load() {
-  const [code, isMore] = [wanted, isMoreWanted];
+  const [code, isMore, named] = [wanted, isMoreWanted, [...subjects]];
   const { first, more, staff } = LOADS[code];
-  const parts = await Promise.all([first(), isMore && more(), isForStaff() && staff()]);
-  if (code !== wanted || isMore !== isMoreWanted) return load();
+  const parts = await Promise.all([first(), isMore && more(), isForStaff() && staff(), ...named.map((name) => import(`./${name}_${code}.js`))]);
+  if (code !== wanted || isMore !== isMoreWanted || named.length !== subjects.size) return load();
   sentences = Object.assign({}, ...parts.map((part) => part.default));
   [spoken, hasMore] = [code, isMore];
   return undefined;
@@ -45,6 +46,12 @@ export async function loadWords(asked = '', isMoreNeeded = isMoreWanted) {
 }
 /** Load what all other pages say, and what is said of troubles. */
 export const loadMoreWords = async () => hasMore || loadWords(wanted, true);
+/** Load the sentences of one subject, such as `chart`. A failure does not keep other words from loading later. */
+export async function loadWordsOf(subject) {
+  await import(`./${subject}_${wanted}.js`);
+  subjects.add(subject);
+  await load();
+}
 export async function chooseLanguage(code) {
   try {
     localStorage.setItem(KEPT, code);
@@ -52,7 +59,7 @@ export async function chooseLanguage(code) {
   await loadWords(code);
 }
 // Dates and numbers as in the reader's own region, where it is of the chosen language.
-const locale = () => navigator.languages.find((tag) => tag.startsWith(language())) ?? language();
+export const locale = () => navigator.languages.find((tag) => tag.startsWith(language())) ?? language();
 
 function sentence(key, places) {
   const found = sentences[key];

@@ -74,12 +74,10 @@ test('list and summary agree on what is proposed, on hold, preliminary or critic
 });
 
 test('each line and each row opens its whole record', () => {
-  const dialogs = [];
-  document.body = { append: (dialog) => dialogs.push(Object.assign(dialog, { showModal() {} })) };
-  Object.getPrototypeOf(otto.lists).focus = () => {};
   const lines = [...otto.summary.all('li'), ...otto.lists.all('tr').filter((each) => each.all('td').length)];
   for (const each of lines) each.all('.record')[0].happens('click');
 
+  const dialogs = document.body.all('dialog');
   assert.equal(dialogs.filter(({ textContent }) => textContent.includes('resourceType')).length, lines.length);
   assert.equal(dialogs.filter(({ textContent }) => textContent.includes('dayOfWeekmonwedfri')).length, 2);
 });

@@ -1,50 +1,33 @@
-// So much of a document that pages can be drawn and pressed without a browser; the tests in tests/cluster have real ones.
-class Element {
-  constructor(tag) {
-    Object.assign(this, { tag, attributes: {}, children: [], dataset: {}, listeners: {}, hidden: false });
-    this.classList = { toggle: () => {} };
-  }
+// A document in which pages can be drawn and pressed without a browser; the tests in tests/cluster have real ones.
+import { readFileSync } from 'node:fs';
+import { createRequire } from 'node:module';
 
-  append(...children) { this.children.push(...children); }
-  prepend(...children) { this.children.unshift(...children); }
-  remove() {}
-  scrollIntoView() {}
-  replaceChildren(...children) { this.children = children; }
-  setAttribute(name, value) { this.attributes[name] = String(value); }
-  getAttribute(name) { return this.attributes[name] ?? null; }
-  removeAttribute(name) { delete this.attributes[name]; }
-  addEventListener(name, act) { this.listeners[name] = act; }
-  get childElementCount() { return this.children.filter((child) => child instanceof Element).length; }
-  get textContent() { return this.children.map((child) => child.textContent ?? String(child)).join(''); }
-  set textContent(text) { this.children = text === '' ? [] : [text]; }
-
-  /** Every element with this tag, or with `.class`, in the order of the page. */
-  all(wanted) {
-    const isMeant = ({ tag, attributes }) => tag === wanted || (attributes.class ?? '').split(' ').includes(wanted.slice(1));
-    const within = this.children.flat().filter((child) => child instanceof Element);
-    return within.flatMap((child) => [...(isMeant(child) ? [child] : []), ...child.all(wanted)]);
-  }
-
-  /** Do what is done when this happens to the element, and wait for it. */
-  happens(name) { return this.listeners[name]({ preventDefault() {}, currentTarget: this, target: this }); }
-}
-
-const known = new Map();
-globalThis.document = {
-  documentElement: new Element('html'),
-  querySelector: () => null,
-  createElement: (tag) => new Element(tag),
-  createElementNS: (_, tag) => new Element(tag),
-  getElementById: (id) => {
-    if (!known.has(id)) known.set(id, new Element('div'));
-    return known.get(id);
-  },
-};
+const { JSDOM } = createRequire(new URL('../../../scripts/javascript/', import.meta.url))('jsdom');
+const { window } = new JSDOM(readFileSync(new URL('../../../node/web/index.html', import.meta.url), 'utf8'));
+globalThis.document = window.document;
 Object.defineProperty(globalThis, 'navigator', { value: { languages: ['en-GB'] }, configurable: true });
+const { element } = await import('../../../node/web/pages/template.js');
+
+const { addEventListener } = window.EventTarget.prototype;
+Object.assign(window.Element.prototype, {
+  scrollIntoView() {},
+  showModal() { this.setAttribute('open', ''); },
+  addEventListener(name, listener, options) {
+    this.listeners = { ...this.listeners, [name]: listener };
+    addEventListener.call(this, name, listener, options);
+  },
+  /** Every element that a selector matches, in the order of the page. */
+  all(selector) { return [...this.querySelectorAll(selector)]; },
+  /** Do what is done when this happens to the element, and wait for it. lit-html keeps a template's listener in `_$AH`. */
+  happens(name) {
+    const listener = this.listeners[name];
+    return (listener._$AH ?? listener)({ preventDefault() {}, currentTarget: this, target: this });
+  },
+});
 
 /** All that a page shows, as one element. */
 export function drawn(content) {
-  const page = new Element('main');
-  page.append(...[content].flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false));
+  const page = document.createElement('main');
+  page.append(...[content].flat(Infinity).filter((child) => child !== null && child !== undefined && child !== false).map(element));
   return page;
 }

@@ -17,7 +17,7 @@ for (const [language, expected] of [['en', /Eva Lang looked you up.*desk.*name a
   await loadWords(language);
   const me = { kind: 'staff', did: 'did:key:delegate' };
   const page = drawn(await show({ me, names: new Names(me, []), hospitals: { member: 'south' }, patient: listed.patients[0], offers: () => false }));
-  const card = page.all('article').find(({ attributes }) => attributes['data-came'] === 'office');
+  const card = page.all('article').find(({ dataset }) => dataset.came === 'office');
   await card.all('details')[0].happens('toggle');
   assert.match(card.textContent, expected);
 }

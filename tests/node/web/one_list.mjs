@@ -11,7 +11,7 @@ await loadWords('en');
 const { answers, genesis, rows, forged } = JSON.parse(readFileSync(0, 'utf8'));
 const network = await readGenesis(genesis);
 const [patient] = JSON.parse(text(unhex(answers['/v1/looks']))).patients;
-const byId = (page, id) => ['section', 'button', 'div'].flatMap((tag) => page.all(tag)).find((each) => each.attributes.id === id);
+const byId = (page, id) => ['section', 'button', 'div'].flatMap((tag) => page.all(tag)).find((each) => each.getAttribute('id') === id);
 
 /** Draw the page and check the logs. `change` edits the node's answers. The trail has no proof here. */
 async function checkedPage(change = (answer) => answer) {
@@ -30,7 +30,7 @@ async function checkedPage(change = (answer) => answer) {
 
 const page = await checkedPage();
 for (const fold of ['lists', 'programs']) await byId(page, fold).all('details')[0].happens('toggle');
-const cards = page.all('article').filter(({ attributes }) => ['ehr', 'inList'].includes(attributes['data-came']));
+const cards = page.all('article').filter(({ dataset }) => ['ehr', 'inList'].includes(dataset.came));
 const shown = [];
 for (const card of cards) {
   await card.all('details')[0].happens('toggle');

@@ -171,7 +171,7 @@ test('a patient sees on the first page that somebody wants to replace their key'
   const alarms = async (recovery) => (await page('seen', { ...answers, [`/v1/people/${PIA}`]: { delegates: [], recovery } })).all('.alarm');
   const [alarm] = await alarms({ parties: [BEN], under_way: [{ started_by: BEN }] });
   assert.match(alarm.textContent, /Somebody wants to replace your key/);
-  assert.equal(alarm.all('.button')[0].attributes.href, '#recovery');
+  assert.equal(alarm.all('.button')[0].getAttribute('href'), '#recovery');
   assert.deepEqual(await alarms({ parties: [BEN], under_way: [] }), []);
 });
 
@@ -204,7 +204,7 @@ test('what somebody did on one day is one card that unfolds, and older pages add
   assert.deepEqual([drawing.all('article').length, each.all('li').length], [1, 0]);
   await each.happens('toggle');
   assert.equal(each.all('li').length, 2);
-  await drawing.all('button').find(({ attributes }) => attributes.id === 'older').happens('click');
+  await drawing.all('button').find(({ id }) => id === 'older').happens('click');
   assert.deepEqual(drawing.all('h3').map(({ textContent }) => textContent), ['3 May 2026', '1 May 2026']);
 });
 
@@ -278,17 +278,17 @@ test('a patient cannot let somebody in by a code that opens nothing', async () =
   assert.doesNotMatch(drawing.textContent, /Person …/);
   const [button] = drawing.all('.take');
   const did = 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDooWp';
-  const who = {};
-  button.form = { elements: { code: { value: did }, who } };
+  const { form } = button;
+  form.elements.code.value = did;
   answers[`/v1/people/${did}`] = { kind: 'patient' };
   await button.happens('click');
   assert.match(document.getElementById('heard').textContent, /not the code of a physician/);
   answers[`/v1/people/${did}`] = { kind: 'practitioner' };
   await button.happens('click');
-  assert.equal(who.value, did);
+  assert.equal(form.elements.who.value, did);
   // Whoever typed a code and sends the form lets in nobody else, although somebody else is chosen.
-  const [form] = drawing.all('form');
-  form.elements = { code: { value: did }, who: { value: 'north' } };
+  form.elements.code.value = did;
+  form.elements.who.value = 'north';
   await form.happens('submit');
   assert.equal(form.elements.who.value, did);
 });
@@ -317,8 +317,8 @@ test('a code that is cut off is refused where it was typed', async () => {
   const patients = { [`/v1/practitioners/${PIA}/patients`]: { recent: [], patients: [], next: null } };
   for (const [name, answers] of [['patient', patients], ['staff/disclosures', {}]]) {
     const gone = [];
-    const form = (await page(name, answers, { network: {}, go: (...to) => gone.push(to) })).all('form').find(({ attributes }) => attributes.id !== 'search');
-    form.elements = { code: { value: 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDoo' } };
+    const form = (await page(name, answers, { network: {}, go: (...to) => gone.push(to) })).all('form').find(({ id }) => id !== 'search');
+    form.elements.code.value = 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDoo';
     await form.happens('submit');
     assert.deepEqual(gone, []);
     assert.match(document.getElementById('heard').textContent, /a part of it is missing/);
@@ -372,7 +372,7 @@ test('a patient who wants to stop somebody sees what lets them read, and nothing
     [`/v1/people/${BEN}`]: { kind: 'practitioner', role: 'physician', member: 'north' }, '/v1/people/did:key:uma-uma': { member: 'south' },
   };
   const drawing = await page('allowed', answers, { argument: BEN });
-  assert.deepEqual(drawing.all('article').map((card) => card.attributes['data-consent']), ['c-team', 'c-hospital']);
+  assert.deepEqual(drawing.all('article').map((card) => card.dataset.consent), ['c-team', 'c-hospital']);
   const without = (more) => page('allowed', { ...answers, '/v1/consents': { consents: [consents[1]] }, ...more }, { argument: BEN });
   assert.match((await without({})).textContent, /A physician at North Hospital may no longer read/);
   const helped = await without({ [`/v1/people/${PIA}`]: { delegates: [{ delegate: BEN, scopes: ['read'] }] } });
@@ -413,7 +413,7 @@ test('an emergency names the linked files, and a role that cannot open one is no
     const answers = { '/v1/cases': { cases }, '/v1/records': { kinds: [] }, '/v1/cases/b-1/linked': { linked, unanswered: ['west'] } };
     return page('patient', answers, { me: { ...me, ...more }, argument: PIA });
   };
-  const links = (drawing) => drawing.all('a').map(({ attributes }) => decodeURIComponent(attributes.href)).filter((href) => href.includes('did:'));
+  const links = (drawing) => drawing.all('a').map((link) => decodeURIComponent(link.getAttribute('href'))).filter((href) => href.includes('did:'));
   const opened = await file([PIA, 'did:key:a'].map((patient) => ({ case: 'b-1', patient, permits: true, until: LINE.time })));
   for (let turn = 0; turn < 100 && !links(opened).length; turn += 1) await new Promise(setImmediate);
 

@@ -14,7 +14,7 @@ const network = { sets: [] };
 
 async function said(content, page = drawn(show({ network, names: {} }))) {
   const [field] = page.all('input');
-  field.files = [fileOf(content)];
+  Object.defineProperty(field, 'files', { value: [fileOf(content)], configurable: true });
   await field.happens('change');
   return page.all('h2').map((heading) => heading.textContent);
 }

@@ -66,7 +66,7 @@ async function seen(sample, { answers = {}, nodeAheadMs = 0, deviceAheadMs = nod
   const here = { me, names: new Names(me, []), hospitals: { member: 'north' }, patient, offers: () => true, verify };
   return drawn(await (await load('pages/seen.js')).show(here));
 }
-const byId = (page, id) => ['section', 'button', 'p', 'div'].flatMap((tag) => page.all(tag)).find((each) => each.attributes.id === id);
+const byId = (page, id) => ['section', 'button', 'p', 'div'].flatMap((tag) => page.all(tag)).find((each) => each.getAttribute('id') === id);
 const cards = (page) => page.all('article').map((card) => card.all('p').map((each) => each.textContent).join(' '));
 const heard = () => document.getElementById('heard').textContent;
 
@@ -265,7 +265,7 @@ test('anybody can check a saved trail, and is told for which time it is complete
   async function said(file) {
     const page = drawn(show({ network, names: new Names(null, []) }));
     const [field] = page.all('input');
-    field.files = [new Blob([file])];
+    Object.defineProperty(field, 'files', { value: [new Blob([file])], configurable: true });
     await field.happens('change');
     return page.textContent;
   }

@@ -4,9 +4,10 @@ import { readdirSync, readFileSync } from 'node:fs';
 import test from 'node:test';
 
 const web = new URL('../../../node/web/', import.meta.url);
-// The first pages and those for staff have files of their own, so that nobody loads what they do not need.
-const wordsOf = async (code) => Object.assign({}, ...await Promise.all(['', 'more_', 'staff_'].map(async (kind) =>
-  (await import(new URL(`words/${kind}${code}.js`, web))).default)));
+// Each subject has files of its own, so that nobody loads what they do not need.
+const kinds = readdirSync(new URL('words/', web)).flatMap((name) => name.match(/^(\w+_)?(?=en\.js$)/)?.[0] ?? []);
+const partsOf = (code) => Promise.all(kinds.map(async (kind) => (await import(new URL(`words/${kind}${code}.js`, web))).default));
+const wordsOf = async (code) => Object.assign({}, ...await partsOf(code));
 const english = await wordsOf('en');
 const others = ['de'];
 const sentences = (found) => (typeof found === 'string' ? [found] : Object.values(found));
@@ -22,6 +23,13 @@ for (const code of others) {
     }
   });
 }
+
+test('a sentence stands in one file, and in the same file of each language', async () => {
+  const keysOf = async (code) => (await partsOf(code)).map((part) => Object.keys(part).sort());
+  const keys = await keysOf('en');
+  assert.deepEqual(keys.flat().filter((key, i, all) => all.indexOf(key) !== i), []);
+  for (const code of others) assert.deepEqual(await keysOf(code), keys);
+});
 
 test('every sentence that a page names is there, and every one that is there has a use', () => {
   const pages = new URL('pages/', web);
