@@ -47,6 +47,7 @@ from node.member.threads import in_thread
 from node.network.peers import REFUSED, PeerStatus
 from node.records.registrations import Registration, Registrations
 from node.records.sampling import Sampling
+from node.runtime.last_hour import Observation, Recorder
 from node.runtime.login_watch import LoginWatch
 from node.runtime.parts import BEHIND_BLOCKS_MAX, Parts, wall_ms
 from node.runtime.supervision import Supervisor
@@ -73,6 +74,7 @@ class NodeStatus:
         """Report on ``parts``, and on the notes and the disk of their home."""
         self.duty_watch = DutyWatch(home, parts.config.name, parts.sampling, parts.deposits.registrations)
         self.login_watch = LoginWatch(home, parts.config)
+        self.recorder = Recorder(wall_ms)
         self.sustained = Supervisor()
         """Runs the tasks whose internal errors do not end the node, and which ``warnings`` names then."""
         self._parts = parts
@@ -122,6 +124,23 @@ class NodeStatus:
             quarantine=aside or UNSET,
             state_unchecked_percent=math.ceil(100 * ledger.state.unchecked_share) or UNSET,
             recovery=self._reopening() or UNSET,
+        )
+
+    def observe(self) -> Observation:
+        """Return what ``recorder`` notes of the network each second."""
+        parts, validators, voters = self._parts, self._parts.opened.ledger.validators, self.voters()
+        engine, has_quorum = parts.driver.engine, len(voters) >= validators.quorum
+        own = parts.chain.head.header.height
+        # Attack: a validator reports a height that does not exist. Only certified blocks count as the newest.
+        newest = own + parts.catch_up.blocks_behind
+        # A vote for a block reports only the block before it, so a report may be one too low.
+        lowest = min([own, *(height + 1 for height in parts.heights.values())])
+        return Observation(
+            connected={peer.name: peer.connected for peer in parts.network.statuses()},
+            has_quorum=has_quorum,
+            leader=engine.primary if has_quorum and engine.primary in voters else "",
+            view=(validators.epoch, engine.view),
+            lag=newest - lowest,
         )
 
     def duties(self) -> list[Duty]:

@@ -16,6 +16,7 @@ from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
 from node.api.app import create_app
 from node.api.server import listen_unix, serve
 from node.api.services import Services
+from node.runtime.last_hour import Recorder
 from tests.support.known_parameters import remember_parameters
 from tests.support.live_node import LiveChain, MemberNode
 
@@ -82,6 +83,7 @@ def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> Services:
         "trade": node.trade,
         "copies": node.copies,
         "capture": node.capture,
+        "last_hour": Recorder(chain.wall_ms).last_hour,
         "why_not_ready": list,
         "is_connected": lambda: True,
         "metrics": lambda: b"caretrace_height 1\n",
