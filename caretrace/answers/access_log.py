@@ -96,6 +96,30 @@ class LookPage(Struct, kw_only=True):
     time: Time
 
 
+class LookGroup(Struct, kw_only=True):
+    """``count`` accesses of one kind by one person. ``records`` counts the different records by their category."""
+
+    newest: LedgerLook | EhrLook | RepeatLook
+    count: int
+    records: dict[str, int]
+
+
+class LookSummary(Struct, kw_only=True):
+    """Everybody who has looked at a patient's data in a period, the newest first.
+
+    Unless ``complete``, the period has too many lines, and its older part is missing. The other fields are those of a
+    page of the list.
+    """
+
+    groups: list[LookGroup]
+    complete: bool
+    patients: list[Did]
+    logs: list[LogCoverage]
+    withheld: bool
+    history_from: int
+    time: Time
+
+
 class StoredLines(Struct, kw_only=True):
     """Which accesses of a request were ``new``. The log knows the ``shortened`` numbers with leading zeros."""
 

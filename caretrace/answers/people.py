@@ -160,7 +160,11 @@ class RecoveryProgress(Struct, kw_only=True):
 
 
 class KeyBackup(Struct, kw_only=True):
-    """A patient's key, sealed with one unlock method."""
+    """A patient's key, sealed with one unlock method.
+
+    This node saw the box added on the kind of device ``made_on``, and last fetched at ``used_s`` on ``used_on``.
+    Each is null if the node does not know it.
+    """
 
     place: Hex
     key: Hex
@@ -169,6 +173,9 @@ class KeyBackup(Struct, kw_only=True):
     site: str
     credential: Hex
     sealed: Hex
+    made_on: str | None = None
+    used_s: int | None = None
+    used_on: str | None = None
 
 
 class OtherBackupCopy(Struct, kw_only=True):

@@ -534,7 +534,7 @@ def fold(entries: Iterable[Entry], day_of: Callable[[str], str]) -> list[Row]:
             reads[_person(each), _slot(each)].append(each)
     rows: dict[object, Row] = {}
     for each in ordered:
-        folded = _folded(each)
+        folded = fold_of(each)
         same = _same_read(each, reads) if each["origin"] == EHR and not folded else None
         head = same or each
         # The digest of a person differs between two numbers of one patient.
@@ -561,7 +561,8 @@ def with_marks(entries: Iterable[Entry]) -> list[Entry]:
     return others + [mark for left in marks.values() for mark in left]
 
 
-def _folded(entry: Entry) -> str | None:
+def fold_of(entry: Entry) -> str | None:
+    """Return where a list folds an entry of a program or of a ward list; None for all others."""
     if entry["origin"] != EHR:
         return None
     return "programs" if entry["actor_role"] == PROGRAM else "lists" if entry["what"] == LIST else None

@@ -21,6 +21,7 @@ from caretrace.answers.access_log import (
     LedgerLook,
     LogCoverage,
     LookPage,
+    LookSummary,
     NotedGap,
     RepeatLook,
     StoredLines,
@@ -75,6 +76,7 @@ from node.access_log.seals import (
     ShownLine,
 )
 from node.access_log.store import END_MS, LogError
+from node.access_log.summary import summarize
 from node.api import rights
 from node.api.delegates import excluded_caller, refuse_excluded, trail_viewer
 from node.api.people import links_of
@@ -381,6 +383,7 @@ class LogLines:
 # It joins the trails of all their DIDs, and the hospitals' own logs.
 
 PAGE_LINES = 300
+SUMMARY_PAGES_MAX = 10
 PASSES_MAX = 16
 Number = Annotated[str, Query(max_length=512, description="instead of a DID: a hospital number, as SYSTEM|VALUE")]
 Passes = Annotated[
@@ -478,6 +481,25 @@ class Looks:
             withheld=is_withheld,
             history_from=self._ledger.history_from,
             time=show_time_ms(head.time_ms),
+        )
+
+    @route("GET /v1/looks/summary", reveals=Reveals.TRAIL, people=rights.patient_or_readers, view=OWN_FILES)
+    async def summary(self, request: Request, whose: Whose, period: AskedPeriod) -> LookSummary:
+        """The same list by people: one entry for each person and kind of access in a period."""
+        pages = [await self.looks(request, whose, period, limit=PAGE_LINES_MAX)]
+        while (before := pages[-1].next) is not None and len(pages) < SUMMARY_PAGES_MAX:
+            pages.append(await self.looks(request, whose, period, before, PAGE_LINES_MAX))
+        first = pages[0]
+        logs = {(each.member, each.patient): each for each in first.logs}
+        logs |= {(each.member, each.patient): each for page in pages for each in page.logs if each.state == "no-answer"}
+        return LookSummary(
+            groups=await in_thread(summarize, [look for page in pages for look in page.looks], reads_only=True),
+            complete=pages[-1].next is None,
+            patients=first.patients,
+            logs=list(logs.values()),
+            withheld=first.withheld,
+            history_from=first.history_from,
+            time=first.time,
         )
 
     @route("GET /v1/looks/seals", reveals=Reveals.TRAIL, people=rights.patient_or_readers, view=OWN_FILES)

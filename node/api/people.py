@@ -55,7 +55,8 @@ from node.contracts.signers import is_unclaimed, load_speaker
 from node.execution.includable import window_refusal
 from node.member.threads import in_thread
 from node.people import patient_names
-from node.people.key_boxes import KeptBoxes, KeyBoxError
+from node.people.devices import device_of
+from node.people.key_boxes import BoxUse, KeptBoxes, KeyBoxError
 from node.people.patient_names import OpenedLink
 from node.people.staff import StaffError, StaffList, Text
 from node.people.unclaimed import NOT_CHECKED
@@ -337,7 +338,8 @@ class WithoutKey:
         if len(place) != PLACE_BYTES:
             raise ProblemError(400, "request.invalid", f"the body must be a place of {PLACE_BYTES} bytes")
         with _key_box_problems():
-            return Response(await self._boxes.find(place), media_type=OCTETS, headers={"cache-control": "no-store"})
+            sealed = await self._boxes.find(place, _device(request))
+        return Response(sealed, media_type=OCTETS, headers={"cache-control": "no-store"})
 
 
 class KeyBoxLists:
@@ -357,7 +359,11 @@ class KeyBoxLists:
     async def change_key_boxes(self, did: PatientInPath, request: Request) -> answers.KeyBackups:
         """Replace a patient's boxes by a list that they have signed."""
         with _key_box_problems():
-            return _show_boxes(await self._boxes.change(person(did, "did"), await request.body()))
+            return _show_boxes(await self._boxes.change(person(did, "did"), await request.body(), _device(request)))
+
+
+def _device(request: Request) -> str:
+    return device_of(request.headers.get("user-agent", ""))
 
 
 @contextmanager
@@ -378,6 +384,7 @@ def _show_boxes(kept: KeptBoxes) -> answers.KeyBackups:
             site=box.site,
             credential=box.credential.hex(),
             sealed=box.sealed.hex(),
+            **kept.uses.get(box.place, BoxUse())._asdict(),
         )
         for box in kept.boxes
     ]

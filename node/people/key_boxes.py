@@ -7,12 +7,12 @@ Only a newer list of the patient replaces it, so neither hospital can destroy th
 import logging
 import sqlite3
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Literal, NamedTuple
 from urllib.parse import urlsplit
 
 import msgspec
@@ -44,6 +44,9 @@ CREATE INDEX IF NOT EXISTS by_partner ON lists (partner, patient, digest);
 CREATE TABLE IF NOT EXISTS places (place BLOB PRIMARY KEY, patient BLOB NOT NULL) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS by_patient ON places (patient);
 CREATE TABLE IF NOT EXISTS missed (patient BLOB PRIMARY KEY, boxes BLOB NOT NULL);
+CREATE TABLE IF NOT EXISTS uses (
+    patient BLOB, place BLOB, made_on TEXT, used_s INTEGER, used_on TEXT, PRIMARY KEY (patient, place)
+) WITHOUT ROWID;
 """
 _LISTS = "SELECT patient, digest, signed, coalesce(boxes, x''), partner FROM lists LEFT JOIN missed USING (patient)"
 
@@ -55,6 +58,14 @@ class _Row(msgspec.Struct, frozen=True, array_like=True):
     missed: bytes
     partner: str
     places: Sequence[bytes]
+
+
+class BoxUse(NamedTuple):
+    """What this node has seen of a box: the kind of device that added it, and its last use. None means unknown."""
+
+    made_on: str | None = None
+    used_s: int | None = None
+    used_on: str | None = None
 
 
 class _PlaceTakenError(Exception):
@@ -121,11 +132,39 @@ class KeyBoxStore:
         file.execute("INSERT INTO lists VALUES (?, ?, ?, NULL)", (patient, row.partner, sha256(row.signed).digest()))
         file.executemany(f"INSERT OR {if_taken} INTO places VALUES (?, ?)", [(each, patient) for each in row.places])  # noqa: S608
 
+    def uses(self, patient: bytes) -> dict[bytes, BoxUse]:
+        """Return what is noted about a patient's boxes, by their places."""
+        if not self._path.exists():
+            return {}
+        with self._opened() as file:
+            rows = file.execute("SELECT place, made_on, used_s, used_on FROM uses WHERE patient = ?", (patient,))
+            return {place: BoxUse(*noted) for place, *noted in rows}
+
+    def note_added(self, patient: bytes, places: Iterable[bytes], device: str) -> None:
+        """Note on which kind of device some boxes were added."""
+        with self._opened() as file:
+            rows = [(patient, each, device or None) for each in places]
+            file.executemany("INSERT OR IGNORE INTO uses VALUES (?, ?, ?, NULL, NULL)", rows)
+
+    def note_use(self, patient: bytes, place: bytes, now_s: int, device: str) -> None:
+        """Note that a box was fetched."""
+        with self._opened() as file:
+            query = "INSERT INTO uses VALUES (?1, ?2, NULL, ?3, ?4) ON CONFLICT DO UPDATE SET used_s = ?3, used_on = ?4"
+            file.execute(query, (patient, place, now_s, device or None))
+
+    def keep_uses(self, patient: bytes, places: Iterable[bytes]) -> None:
+        """Forget what is noted about all other boxes of a patient."""
+        if others := self.uses(patient).keys() - places:
+            with self._opened() as file:
+                rows = [(patient, each) for each in others]
+                file.executemany("DELETE FROM uses WHERE patient = ? AND place = ?", rows)
+
     def remove(self, patient: bytes) -> None:
         """Destroy a patient's list."""
         self._rows.erase(patient)
         with self._opened() as file:
             self._delete(file, patient)
+            file.execute("DELETE FROM uses WHERE patient = ?", (patient,))
 
     def move_some(self) -> bool:
         """Move some lists of release 0.5.0 into the custody store. Return whether there were any."""
@@ -326,6 +365,7 @@ class KeptBoxes:
     partner: str | None
     address: str | None
     is_copied: bool
+    uses: Mapping[bytes, BoxUse]
 
 
 class KeyBoxes(Follower[str]):
@@ -347,8 +387,8 @@ class KeyBoxes(Follower[str]):
         self._hour = 0
         self._requests: Counter[bytes] = Counter()
 
-    async def find(self, place: bytes) -> bytes:
-        """Return the sealed key at a place. Only the owner of the passkey or sheet can compute the place.
+    async def find(self, place: bytes, device: str = "") -> bytes:
+        """Return the sealed key at a place, and note this use. Only the owner of an opener can compute its place.
 
         Raises:
             KeyBoxError: there is no such box, it was removed, or the ledger does not name its key.
@@ -360,7 +400,16 @@ class KeyBoxes(Follower[str]):
             partner = kept and kept.partner_of(self._member)
             if partner and partner not in self._once_equal and self._has_request_left(self._patient(patient)):
                 await self._exchange(partner, patient)
-        return (await self._box_at(place))[1]
+        _, sealed = await self._box_at(place)
+        await self._note(self._store.note_use, patient, place, self._context.wall_ms() // 1000, device)
+        return sealed
+
+    async def _note(self, write: Callable[..., None], *values: object) -> None:
+        """Write a note about boxes. A full disk must not keep a patient from signing in."""
+        try:
+            await in_thread(write, *values)
+        except VaultError as error:
+            log.warning("the device and the last use of a passkey were not noted: %s", error)
 
     async def _box_at(self, place: bytes) -> tuple[bytes, bytes]:
         """Return the patient and the sealed key, by what this node has stored."""
@@ -426,6 +475,7 @@ class KeyBoxes(Follower[str]):
                 partner=None,
                 address=None,
                 is_copied=False,
+                uses={},
             )
         content, other = kept.content, kept.partner_of(self._member) or None
         return KeptBoxes(
@@ -437,9 +487,10 @@ class KeyBoxes(Follower[str]):
             partner=other,
             address=self._addresses.get(other or "") or None,
             is_copied=is_copied,
+            uses=await in_thread(self._store.uses, patient, reads_only=True),
         )
 
-    async def change(self, patient: bytes, signed: bytes) -> KeptBoxes:
+    async def change(self, patient: bytes, signed: bytes, device: str = "") -> KeptBoxes:
         """Store a patient's next list, and send it to the other hospital. The same list again changes nothing.
 
         Raises:
@@ -466,7 +517,10 @@ class KeyBoxes(Follower[str]):
                 expected = (kept.content.time_ms if kept else 0, self._keeper(patient, kept))
                 if (content.previous_ms, content.keeper) != expected:
                     raise KeyBoxError("key_box.changed", "the list or its second hospital has changed; fetch it again")
+                known = {box.place for box in await self._boxes(kept.content)} if kept else set()
                 await self._keep(offered, await self._carried(kept, offered))
+                added = {box.place for box in content.boxes if box.sealed} - known
+                await self._note(self._store.note_added, patient, added, device)
         return await self._compared(patient, may_ask=True)
 
     async def adopt(self, patient: bytes, signed: bytes) -> None:
@@ -598,6 +652,8 @@ class KeyBoxes(Follower[str]):
             await in_thread(self._store.keep, patient, partner, offered.signed, places, stored)
         except _PlaceTakenError:
             raise KeyBoxError("key_box.invalid", "a place of the list belongs to another box") from None
+        in_use = [box.place for box in _merged(offered.content.boxes, changes) if box.sealed]
+        await self._note(self._store.keep_uses, patient, in_use)
 
     async def _load(self, patient: bytes) -> _VerifiedList | None:
         signed = await in_thread(self._store.load, patient, reads_only=True)

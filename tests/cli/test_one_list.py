@@ -4,6 +4,7 @@ import json
 import shutil
 import subprocess
 import time
+from collections import Counter
 from collections.abc import Iterator
 from importlib import import_module
 from pathlib import Path
@@ -22,6 +23,7 @@ from caretrace.protocol.signatures import sign
 from cli import own_log as own_log_module
 from node.access_log.lines import LINE_PROOF, LIST, PROGRAM, Access, Line, pass_message
 from node.access_log.seals import NamePolicy
+from node.api import own_log as own_log_routes
 from node.people.patient_names import Cause
 from tests.cli.conftest import enrol
 from tests.support.operated_nodes import Operated, operated
@@ -169,6 +171,33 @@ def test_small_pages_give_the_same_list(week: Operated, monkeypatch: pytest.Monk
     assert [sorted(map(str, row["entries"])) for row in paged["looks"]] == [
         sorted(map(str, row["entries"])) for row in whole["looks"]
     ]
+
+
+def test_the_summary_has_each_person_once_and_says_when_it_is_cut(
+    week: Operated, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    did, real, summaries = week.ask("key", "show", "pia")["did"], Node._read, []
+
+    def summarized(node: Node, method: str, path: str, query: dict[str, Any], *more: Any, **named: Any) -> bytes:
+        if path == "/v1/looks" and query.get("before") != 0:
+            summaries.append(json.loads(real(node, method, f"{path}/summary", {"patient": did}, *more, **named)))
+        return real(node, method, path, query, *more, **named)
+
+    monkeypatch.setattr(Node, "_read", summarized)
+    for lines_max, pages_max in ((1000, 1), (1, 50), (1, 1)):
+        monkeypatch.setattr(own_log_routes, "PAGE_LINES_MAX", lines_max)
+        monkeypatch.setattr(own_log_routes, "SUMMARY_PAGES_MAX", pages_max)
+        week.ask(*LOOKS)
+    whole, paged, cut = summaries
+
+    counts = Counter[str]()
+    for group in whole["groups"]:
+        counts[group["newest"]["actor_name"]] += group["count"]
+    assert [counts[name] for name in ("Nora Neighbour", "Late Comer", "Stranger's Nurse")] == [3, 1, 0]
+    assert len(whole["groups"]) < counts.total()
+    assert sorted(map(str, paged["groups"])) == sorted(map(str, whole["groups"]))
+    assert [each["complete"] for each in summaries] == [True, True, False]
+    assert "Nora Neighbour" not in str(cut)
 
 
 def test_the_list_says_which_hospital_did_not_answer_or_was_not_asked(

@@ -20,7 +20,7 @@ from node.member.followers import CommittedBlock
 from node.people import key_boxes
 from node.people.key_boxes import BoxList, KeyBox, KeyBoxError
 from node.records.newcomers import Newcomers
-from node.vault.errors import DiskMissingError
+from node.vault.errors import DiskMissingError, VaultFullError
 from tests.support.council import vote_out
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
 from tests.support.served import services_of
@@ -90,6 +90,44 @@ class Hospitals:
 def hospitals(chain: LiveChain, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Hospitals:
     monkeypatch.setattr(key_boxes, "PAUSE_S", 0)
     return Hospitals(chain, tmp_path)
+
+
+IPHONE = "Mozilla/5.0 (iPhone; CPU iPhone OS 18_5 like Mac OS X) AppleWebKit/605.1.15 Version/18.5 Safari/604.1"
+ANDROID = "Mozilla/5.0 (Linux; Android 10; K) AppleWebKit/537.36 Chrome/138.0.0.0 Mobile Safari/537.36"
+WINDOWS = "Mozilla/5.0 (Windows NT 10.0; Win64; x64) AppleWebKit/537.36 Chrome/138.0.0.0 Safari/537.36 Edg/138.0.0.0"
+
+
+async def test_a_patient_sees_the_device_and_the_last_use_of_each_box_until_it_is_removed(
+    hospitals: Hospitals, tmp_path: Path
+) -> None:
+    await hospitals.connect()
+    path, boxes = f"/v1/people/{encode_did(PIA.key)}/key-boxes", [box("first"), box("second"), box("third")]
+    async with letting_people_in(services_of(hospitals.nodes["north"], hospitals.chain), tmp_path / "s") as client:
+        for number, agent in enumerate((IPHONE, ANDROID, "<b>curl</b>")):
+            signed = hospitals.signed(boxes[: number + 1], number)
+            await client.post(path, content=signed, auth=By(PIA), headers={"user-agent": agent})
+        for agent in (IPHONE, WINDOWS):
+            await client.post("/v1/key-box", content=place("first"), headers={"user-agent": agent})
+        shown = (await client.get(path, auth=By(PIA))).json()["boxes"]
+    await hospitals.keep(box("first", is_removed=True), *boxes[1:])
+
+    assert [(each["made_on"], each["used_on"], bool(each["used_s"])) for each in shown] == [
+        ("iPhone, Safari", "Windows, Edge", True),
+        ("Android, Chrome", None, False),
+        (None, None, False),
+    ]
+    assert (await hospitals.north.show(PIA.key)).uses.keys() == {place("second"), place("third")}
+
+
+async def test_a_patient_signs_in_although_the_use_cannot_be_noted(
+    hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    await hospitals.connect()
+    await hospitals.keep(box("sheet"))
+    monkeypatch.setattr(key_boxes.KeyBoxStore, "note_use", Mock(side_effect=VaultFullError("the disk is full")))
+
+    assert await hospitals.north.find(place("sheet")) == b"sheet"
+    assert "were not noted: the disk is full" in caplog.text
 
 
 async def test_only_the_patient_changes_boxes_and_a_place_alone_fetches_one(
