@@ -114,7 +114,7 @@ tests:
           - exp_labels: {severity: ticket, instance: north}
             exp_annotations:
               summary: "Programs that write through north are too old for a proposed or current protocol version."
-              action: "Have them upgraded. That version refuses their writes, except urgent calls."
+              action: "Have them upgraded. Their writes take effect, but they cannot verify receipts or open records."
       - {eval_time: 80m, alertname: CareTraceOlderProgramsWrite, exp_alerts: []}
       - eval_time: 8m
         alertname: CareTraceStorageUnusable

@@ -146,7 +146,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "Programs that write through {{ $labels.instance }} are too old for a proposed or current protocol version."
-          action: "Have them upgraded. That version refuses their writes, except urgent calls."
+          action: "Have them upgraded. Their writes take effect, but they cannot verify receipts or open records."
       - alert: CareTraceEnrolmentsEnd
         expr: caretrace_enrolments_ending > 0
         for: 1h

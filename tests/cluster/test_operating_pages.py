@@ -93,7 +93,7 @@ def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
 # A test for each part: on a busy machine a whole page takes longer than any test may.
 @pytest.mark.parametrize(("name", "part"), [(name, part) for name in PAGES for part in commands_of(FOLDER / name)])
 def test_every_command_of_a_page_does_in_its_order_what_it_says(machines: Machines, name: str, part: str) -> None:
-    if part == "Replace a lost disk":
+    if part == "Restore a backup":
         machines.lose("north")
 
     for command in commands_of(FOLDER / name)[part]:
