@@ -11,7 +11,7 @@ import os
 import pwd
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib import import_module
@@ -387,8 +387,11 @@ def read_text(path: Path, size_bytes_max: int) -> str:
         return data.decode("latin-1")
 
 
-def read_table(path: Path, size_bytes_max: int) -> str:
-    """Read a table: a text, or the one sheet of an xlsx workbook. It raises the same errors as ``read_text``."""
+def read_table(path: Path, size_bytes_max: int, on_hidden: Callable[[str], None]) -> str:
+    """Read a table: a text, or the one visible sheet of an xlsx workbook. ``on_hidden`` gets the titles of the others.
+
+    It raises the same errors as ``read_text``.
+    """
     # Imported late: most commands read no table.
     from node.workbooks import WorkbookError, is_workbook, only_sheet
 
@@ -396,7 +399,7 @@ def read_table(path: Path, size_bytes_max: int) -> str:
         with path.open("rb") as file:
             try:
                 if is_workbook(file):
-                    return only_sheet(file, size_bytes_max)
+                    return only_sheet(file, size_bytes_max, on_hidden)
             except WorkbookError as error:
                 raise _unreadable(path, "not one table", str(error)) from None
     return read_text(path, size_bytes_max)

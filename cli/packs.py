@@ -23,7 +23,7 @@ from caretrace.protocol.barcodes import exact_readings, read_carrier, read_epc
 from caretrace.protocol.gs1 import Gs1Error, days_meant
 from cli.command import Answer, read_table
 from cli.layout import facts, printable
-from cli.options import FILE, AtNode, Function, with_options
+from cli.options import AtNode, Function, with_options
 from cli.times import PRINTED_EXPIRY
 
 # --- Options ----------------------------------------------------------------------------------------------------------
@@ -62,8 +62,8 @@ _SERIALS = (
         "--serials",
         "file",
         metavar="FILE",
-        type=FILE,
-        help="A file with one serial number a line, or a table saved as CSV with a column for them.",
+        type=click.Path(path_type=Path),
+        help="A list or a table (CSV, xlsx) of serial numbers, or a folder of such files.",
     ),
     click.option("--dry-run", is_flag=True, help="Show which packs the command would apply to, and change nothing."),
 )
@@ -276,8 +276,8 @@ class PackList(NamedTuple):
     doubts: list[str]
 
 
-def read_pack_list(file: Path, named: Mapping[str, Any]) -> PackList:
-    """Read the serial numbers of a list.
+def read_pack_list(path: Path, named: Mapping[str, Any]) -> PackList:
+    """Read the serial numbers of a list, or of the lists in a folder in the order of their names.
 
     Columns for GTIN, lot or expiry must match the values in ``named``, which come from the command line: ``gtin``,
     ``lot`` and ``expiry_s``, the last second of use.
@@ -286,7 +286,24 @@ def read_pack_list(file: Path, named: Mapping[str, Any]) -> PackList:
         CareTraceError: it is not a list, or a line of it is ambiguous or damaged.
         OSError: the file cannot be read.
     """
-    lines = _LINE_END.split(read_table(file, _LIST_BYTES_MAX))
+    if not path.is_dir():
+        return _read_file(path, named)
+    # Imported late: it loads the readers of the access log.
+    from cli.import_files import files_in
+
+    joined, first = PackList([], []), dict[str, Path]()
+    for file in files_in(path):
+        serials, doubts = _read_file(file, named)
+        if twice := [serial for serial in serials if first.setdefault(serial, file) != file]:
+            doubts.append(f"{file.name}: {twice[0]} is also in {first[twice[0]].name}")
+        joined.serials.extend(serials)
+        joined.doubts.extend(doubts)
+    return joined
+
+
+def _read_file(file: Path, named: Mapping[str, Any]) -> PackList:
+    hidden: list[str] = []
+    lines = _LINE_END.split(read_table(file, _LIST_BYTES_MAX, hidden.append))
     table = _table(file, lines)
     rows = _plain_rows(file, lines) if table is None else list(_checked_rows(file, table, named))
     if not rows:
@@ -300,7 +317,8 @@ def read_pack_list(file: Path, named: Mapping[str, Any]) -> PackList:
         except gs1.Gs1Error as error:
             hint = _AS_TEXT if text.startswith("#") else "correct it, or delete the line"
             raise _bad_line(file, line, f"{_shown(text)} is not a serial number: {error}", hint) from None
-    return PackList([text for _, (text,) in rows], list(_doubts(file, rows, is_table=table is not None)))
+    unread = [f"{file.name}: the sheet {sheet!r} was not read: it is hidden" for sheet in hidden]
+    return PackList([text for _, (text,) in rows], [*unread, *_doubts(file, rows, is_table=table is not None)])
 
 
 def preview(serials: Sequence[str], doubts: Sequence[str], named: Mapping[str, Any]) -> Answer:

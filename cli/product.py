@@ -48,11 +48,14 @@ _SECTIONS = {
     "Ship and receive": ("pack", "unpack", "ship", "shipments", "receive", "cancel", "lost", "statement"),
     "Give out": ("dispense", "implant", "implants", "issue", "return", "decommission", "undo"),
     "Recall and quarantine": ("recall", "quarantine", "cases", "case", "resolve"),
+    "Name products": ("import", "names"),
     "Exchange events": ("capture", "events", "follow"),
 }
 
 
-@click.group(cls=Noun, sections=_SECTIONS)
+@click.group(
+    cls=Noun, sections=_SECTIONS, elsewhere={"import": "cli.catalog:import_products", "names": "cli.catalog:names"}
+)
 def product() -> None:
     """Track packs and devices from their maker to the patient, and check them."""
 

@@ -76,14 +76,14 @@ def sheets(file: IO[bytes], on_hidden: Callable[[str], None] = lambda _: None) -
                 yield sheet.title, _lines(sheet)
 
 
-def only_sheet(file: IO[bytes], chars_max: int) -> str:
-    """Return the text of a workbook's one sheet.
+def only_sheet(file: IO[bytes], chars_max: int, on_hidden: Callable[[str], None] = lambda _: None) -> str:
+    """Return the text of a workbook's one visible sheet. ``on_hidden`` gets the title of each hidden one.
 
     Raises:
         WorkbookError: it is damaged or too long, or has several sheets with cells.
     """
     text, titles = StringIO(), []
-    for title, lines in sheets(file):
+    for title, lines in sheets(file, on_hidden):
         titles.append(title)
         if len(titles) > 1:
             raise WorkbookError(f"the workbook has the sheets {titles[0]!r} and {title!r}; keep only one")

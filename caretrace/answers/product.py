@@ -5,6 +5,31 @@ from msgspec import UNSET, Struct
 
 from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
 
+NAME_CHARS_MAX = 200
+
+
+class Product(Struct, kw_only=True):
+    """What a member calls a product. The ledger knows only its GTIN."""
+
+    gtin: str
+    name: str
+    strength: str | None = None
+
+
+class Catalog(Struct, kw_only=True):
+    """The products that a member has named, by name."""
+
+    products: list[Product]
+
+
+class CatalogChanges(Struct, kw_only=True):
+    """How many products an import has added, corrected, left as they were, and removed."""
+
+    added: int
+    corrected: int
+    unchanged: int
+    removed: int
+
 
 class SubmittedAct(Struct, kw_only=True):
     """One call that a product act has submitted, and the holding or the quarantine that it creates."""

@@ -20,7 +20,10 @@ from starlette.datastructures import QueryParams
 
 from caretrace.answers.fields import Omittable
 from caretrace.answers.product import (
+    NAME_CHARS_MAX,
     Barcode,
+    Catalog,
+    CatalogChanges,
     CounterNotices,
     CounterVerdict,
     Gs1Responder,
@@ -32,6 +35,7 @@ from caretrace.answers.product import (
     PackHistory,
     PackStep,
     PackVerdict,
+    Product,
     ProductRights,
     QuarantinedPacks,
     QuarantineList,
@@ -85,6 +89,7 @@ T = TypeVar("T")
 # --- Acts, verification, history and stock ----------------------------------------------------------------------------
 
 ACT_BYTES_MAX = 4 << 20
+CATALOG_BYTES_MAX = 32 << 20
 ACTS = "/v1/products/acts"
 READ_AGAIN = "read the number again, digit by digit"
 _STATUSES = {
@@ -108,6 +113,25 @@ async def _trying(work: Awaitable[T]) -> T:
     except TradeError as error:
         status = next((status for status, codes in _STATUSES.items() if error.code in codes), 409)
         raise ProblemError(status, error.code, str(error), field=error.field, hint=hint_of(error.code)) from None
+
+
+_Name = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_CHARS_MAX)]
+
+
+class ProductRow(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
+    """A product's name and strength."""
+
+    gtin: str
+    name: _Name
+    strength: _Name | None = None
+
+
+class ProductTable(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
+    """Names of products. With ``replace``, all others are removed. With ``dry_run``, the changes are only counted."""
+
+    products: list[ProductRow]
+    replace: bool = False
+    dry_run: bool = False
 
 
 class Products:
@@ -268,6 +292,29 @@ class Products:
     async def stock(self) -> StockList:
         """The packs that this member holds, by lot, and its closed containers."""
         return await trio.to_thread.run_sync(self._trade.inventory.held)
+
+    @route("GET /v1/products/catalog", reveals=Reveals.GOODS)
+    async def catalog(self) -> Catalog:
+        """The names and strengths that this member has given to products."""
+        return Catalog(products=await trio.to_thread.run_sync(self._trade.book.products))
+
+    @route("POST /v1/products/catalog", reveals=Reveals.GOODS, body=JSON.of(ProductTable).up_to(CATALOG_BYTES_MAX))
+    async def name_products(self, request: Request) -> CatalogChanges:
+        """Store names and strengths of products, for the pharmacy's pages. Each replaces the one with its GTIN."""
+        wish, book = decode_json(await request.body(), ProductTable), self._trade.book
+
+        def store() -> CatalogChanges:
+            named = [Product(gtin=gs1.gtin(row.gtin), name=row.name, strength=row.strength) for row in wish.products]
+            old, new = ({each.gtin: each for each in products} for products in (book.products(), named))
+            changed = [each for each in new.values() if old.get(each.gtin) != each]
+            added, removed = len(new.keys() - old.keys()), old.keys() - new.keys() if wish.replace else set()
+            if not wish.dry_run:
+                book.change_products(put=changed, remove=removed)
+            return CatalogChanges(
+                added=added, corrected=len(changed) - added, unchanged=len(new) - len(changed), removed=len(removed)
+            )
+
+        return await _trying(trio.to_thread.run_sync(store))
 
     @route("GET /v1/products/shipments", reveals=Reveals.GOODS)
     async def shipments(self) -> Shipments:

@@ -14,6 +14,7 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 from nacl.utils import random
 
+from caretrace.answers.product import Product
 from caretrace.keys.encryption import open_at_rest, seal_at_rest
 from caretrace.protocol import gs1
 from caretrace.protocol.codec import Bytes16, Bytes32, Form, MemberName, Uint, Value, encode, tagged_digest
@@ -163,7 +164,10 @@ _MISSED = "CREATE TABLE missed (after_ms INTEGER NOT NULL, until_ms INTEGER, onl
 _SCANNED = "CREATE TABLE scanned (commitment BLOB PRIMARY KEY) WITHOUT ROWID"
 _LOT_IMPLANTS = """CREATE TABLE lot_implants (patient BLOB, gtin TEXT, lot TEXT, hospital TEXT, time_ms INTEGER,
     PRIMARY KEY (patient, gtin, lot, hospital, time_ms)) WITHOUT ROWID"""
-_SCHEMA = FileSchema(_TABLES, [methodcaller("execute", table) for table in (_MISSED, _SCANNED, _LOT_IMPLANTS)])
+_PRODUCTS = "CREATE TABLE products (gtin TEXT PRIMARY KEY, name TEXT NOT NULL, strength TEXT) WITHOUT ROWID"
+_RECALL_TASKS = "CREATE TABLE recall_tasks (task BLOB PRIMARY KEY, pharmacist BLOB, time_s INTEGER) WITHOUT ROWID"
+_LATER_TABLES = (_MISSED, _SCANNED, _LOT_IMPLANTS, _PRODUCTS, _RECALL_TASKS)
+_SCHEMA = FileSchema(_TABLES, [methodcaller("execute", table) for table in _LATER_TABLES])
 _NOT_ADOPTED = ("own_reports", "outbox", "answered")
 
 
@@ -444,6 +448,24 @@ class StockStore:
             named = "(patient, gtin, lot, hospital, time_ms) = (?, ?, ?, ?, ?)"
             self._file.executemany(f"DELETE FROM lot_implants WHERE {named}", remove)  # noqa: S608
             self._file.executemany("INSERT OR IGNORE INTO lot_implants VALUES (?, ?, ?, ?, ?)", add)
+
+    def product(self, gtin: str) -> Product | None:
+        """Return what this member calls a product; None if it has not named it."""
+        rows = self._rows("SELECT name, strength FROM products WHERE gtin = ?", gtin)
+        return Product(gtin=gtin, name=rows[0][0], strength=rows[0][1]) if rows else None
+
+    def products(self) -> list[Product]:
+        """Return the products that this member has named, by name."""
+        rows = self._rows("SELECT * FROM products ORDER BY name COLLATE NOCASE, gtin")
+        return [Product(gtin=gtin, name=name, strength=strength) for gtin, name, strength in rows]
+
+    def change_products(self, *, put: Iterable[Product], remove: Iterable[str]) -> None:
+        """Store the names of products, and remove those of some GTINs, in one transaction."""
+        with self._lock, self._file:
+            self._file.executemany("DELETE FROM products WHERE gtin = ?", ((gtin,) for gtin in remove))
+            self._file.executemany(
+                "INSERT OR REPLACE INTO products VALUES (?, ?, ?)", map(msgspec.structs.astuple, put)
+            )
 
     def series(self) -> list[bytes]:
         """Return each series whose units this member has or had."""

@@ -4,7 +4,7 @@ from datetime import date
 from pathlib import Path
 
 import pytest
-from openpyxl import Workbook
+from openpyxl import Workbook, load_workbook
 
 from caretrace.client.errors import CareTraceError
 from cli.packs import read_pack_list
@@ -24,6 +24,19 @@ def saved(folder: Path, *sheets: list[list[object]], number_format: str = "Gener
         book.worksheets[1]["A2"].number_format = number_format
     book.save(file := folder / "list.xlsx")
     return file
+
+
+def test_a_folder_of_lists_is_read_by_name_and_hidden_sheets_and_repeated_packs_are_named(tmp_path: Path) -> None:
+    book = load_workbook(file := saved(tmp_path, [[7100], [7101]], [[7200]]))
+    book.worksheets[2].title, book.worksheets[2].sheet_state = "Old", "hidden"
+    book.save(file)
+    (tmp_path / "~$list.xlsx").write_bytes(b"\0 the lock of an open workbook")
+    (tmp_path / "more.csv").write_text("Serial;Lot\n7102;A-17\n7101;A-17")
+
+    assert read_pack_list(tmp_path, NAMED) == (
+        ["7100", "7101", "7102", "7101"],
+        ["list.xlsx: the sheet 'Old' was not read: it is hidden", "more.csv: 7101 is also in list.xlsx"],
+    )
 
 
 def test_a_list_of_packs_may_have_a_title_numbers_and_dates(tmp_path: Path) -> None:
