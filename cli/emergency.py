@@ -75,7 +75,7 @@ from cli.writing import answer, confirm_second, write, write_call
     "--words",
     metavar="TEXT",
     help="What happened; only the patient and the informed members can read it. Asked for at a terminal. Programs must"
-    " give it from protocol version 1 on.",
+    " give it.",
 )
 @click.option(
     "--category",
@@ -169,8 +169,8 @@ def review(session: Session, case_id: str, verdict: Any) -> Answer:
     The patient's sponsor or a custodian judges it, never the member whose practitioner opened it. An emergency that was
     judged unjustified gives no access any more. caretrace access cases --open lists those that wait.
 
-    From protocol version 3 on, unjustified also means: this person needs a second hospital for each emergency until one
-    of those is found justified, and their hospital needs one for its next emergency. This delays real emergencies too.
+    Unjustified also means: this person needs a second hospital for each emergency until one of those is found
+    justified, and their hospital needs one for its next emergency. This delays real emergencies too.
     """
     found = find_id(session, IdKind.CASE, case_id)
 
@@ -401,7 +401,7 @@ def vouch(session: Session, number: tuple[str, ...], who: str | None, yes: bool)
     """Agree to the emergency of a colleague at another hospital, who reads you the NUMBER of their refusal.
 
     The command shows who wants to read whose records, and asks. Your colleague can then open one emergency within 15
-    minutes. The patient's trail shows your name. This requires protocol version 3.
+    minutes. The patient's trail shows your name.
     """
     require_protocol(session, DECLARED[Vouch].since)
     key, digits = session.only_key(who), "".join(filter(str.isalnum, "".join(number))) or "-"

@@ -39,7 +39,7 @@ def read_client_secret(file: Path | None) -> str:
 
 @click.group(cls=Noun)
 def login() -> None:
-    """Logins of staff at the hospital's OpenID provider."""
+    """Single sign-on: logins of staff at the hospital's OpenID provider."""
 
 
 @login.command(

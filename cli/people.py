@@ -160,7 +160,7 @@ def choose_hospital(session: Session, who: str | None, signer: str | None, late_
     """Make the node's member the patient's hospital. Records, consents and exclusions stay.
 
     Two sign: the patient or a delegate, and the new hospital. The old one need not agree, or still be a member.
-    The new hospital can read the topics of the patient's exclusions. Requires protocol version 3.
+    The new hospital can read the topics of the patient's exclusions.
     """
     if late_results and not session.waits:
         raise usage_error("--late-results cannot be combined with --no-wait")
@@ -229,7 +229,7 @@ def follow(session: Session, practitioner: str | None, who: str | None, signer: 
     """Let a practitioner continue at their new hospital. Without a name, list who waits for this.
 
     When a practitioner changes hospital, the consents, care teams and delegations that name them sleep until the
-    patient agrees. Exclusions never sleep. Requires protocol version 3.
+    patient agrees. Exclusions never sleep.
     """
     key, patient, named = find_acting(session, who, signer)
     if practitioner is None:

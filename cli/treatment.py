@@ -41,7 +41,7 @@ def declare(session: Session, who: str, reason: str, from_s: int | None, until_s
     """Declare that the node's member treats a patient. To prolong the treatment, declare it again.
 
     The member's clinicians may then read the patient's records for treatment, except what the patient excludes. The
-    patient's trail shows the declaration and each read. This requires protocol version 3, and a vote of the members:
+    patient's trail shows the declaration and each read. This requires a vote of the members:
     caretrace members propose treatment-ground.
     """
     start = None if from_s is None else rfc3339(from_s * 1000)

@@ -149,7 +149,7 @@ tests:
           - exp_labels: {severity: page, instance: south}
             exp_annotations:
               summary: "The desk or the privacy officers at south have reached signatures_per_day."
-              action: "The node refuses their signatures. Read logins/offices-*.jsonl in its home. If all of them are genuine, raise the limit. If not, close those accounts at the OpenID provider."
+              action: "The node refuses their signatures. caretrace officer signatures lists them. If all of them are genuine, raise the limit. If not, close those accounts at the OpenID provider."
   - name: mail that waits raises an alarm after a quarter of an hour
     interval: 1m
     input_series:

@@ -171,7 +171,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "The desk or the privacy officers at {{ $labels.instance }} have reached signatures_per_day."
-          action: "The node refuses their signatures. Read logins/offices-*.jsonl in its home. If all of them are genuine, raise the limit. If not, close those accounts at the OpenID provider."
+          action: "The node refuses their signatures. caretrace officer signatures lists them. If all of them are genuine, raise the limit. If not, close those accounts at the OpenID provider."
       - alert: CareTraceMailLate
         expr: caretrace_mail_delay_seconds > 900
         labels: {severity: page}
