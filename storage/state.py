@@ -120,6 +120,8 @@ class State:
         """Build the tree from kept hashes, without reading an entry. Return None if they do not lead to this root."""
         for hashes in kept.read():
             state = cls(database, depth, version)
+            if max(hashes, default=0) >= state._tree.bucket_count:
+                continue
             state._tree.restore(hashes.items())
             if state.root == root:
                 state._checked = bytearray(state._tree.bucket_count)

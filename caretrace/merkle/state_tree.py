@@ -195,10 +195,7 @@ class StateTree:
 
     def restore(self, hashes: Iterable[tuple[int, bytes]]) -> None:
         """Do the same as ``fill``, from the hashes of the buckets."""
-        _set_hashes(self._levels[0], dict(hashes))
-        for below, above in zip(self._levels, self._levels[1:], strict=False):
-            above[:] = _above(below)
-        self.root = node_hash(self._levels[-1])
+        self.apply(self._with_parents(dict(sorted(hashes)), {}))
 
     def prepare(self, leaves: Mapping[bytes, bytes | None]) -> PreparedTree:
         """Compute the tree after these changes: leaf hashes by key hash, None for a deleted entry."""
@@ -209,6 +206,9 @@ class StateTree:
             )
         else:
             hashes = self._changed_subtrees(leaves, subtrees)
+        return self._with_parents(hashes, subtrees)
+
+    def _with_parents(self, hashes: dict[int, bytes], subtrees: dict[int, Subtree]) -> PreparedTree:
         levels = []
         for level in self._levels:
             levels.append(hashes)
@@ -254,8 +254,14 @@ class StateTree:
 
     def hashes(self) -> dict[int, bytes]:
         """Return the hashes of all buckets that have entries, by index."""
-        found = enumerate(struct.iter_unpack(f"{HASH_BYTES}s", self._levels[0]))
-        return {index: value for index, (value,) in found if value != list_tree.EMPTY_ROOT}
+        buckets, empty = self._levels[0], list_tree.EMPTY_ROOT * FANOUT
+        used = (at for at in range(0, len(buckets), _FAMILY_BYTES) if not buckets.startswith(empty, at))
+        return {
+            index: value
+            for at in used
+            for index, value in enumerate(struct.unpack_from(f"{HASH_BYTES}s" * FANOUT, buckets, at), at // HASH_BYTES)
+            if value != list_tree.EMPTY_ROOT
+        }
 
     def bucket_hash(self, index: int) -> bytes:
         """Return the hash of one bucket."""

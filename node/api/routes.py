@@ -7,16 +7,20 @@ The return annotation is the answer in ``/openapi.json``.
 The gateway imports this file, so it must not load the parts of a node.
 """
 
+import re
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum
-from functools import wraps
+from functools import cache, cached_property, wraps
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
 from fastapi import FastAPI
 from fastapi.params import Depends
+from fastapi.routing import APIRoute
 from starlette.responses import Response
-from starlette.routing import compile_path
+from starlette.routing import BaseRoute, Match, compile_path
+from starlette.types import Receive, Scope, Send
 
 from node.api.replies import JSON_TYPE, MSGPACK, OCTETS, reply
 from node.api.tags import tags_of
@@ -202,18 +206,41 @@ def add_routes(app: FastAPI, part: object, dependencies: Sequence[Depends] = ())
     declared = list(routes_of(part))
     if not declared or hasattr(part, "router"):
         raise DeclarationError(f"{type(part).__name__} must declare its routes with @route")
-    for each, handler in declared:
-        app.add_api_route(
-            each.path,
-            _answering(handler, each.status),
-            response_model=None,
-            methods=[each.method],
-            status_code=each.status,
-            tags=[*tags_of(each.name)],
-            dependencies=dependencies,
-            openapi_extra=dict(each.openapi),
-        )
+    app.routes.extend(_LazyRoute(each, handler, dependencies) for each, handler in declared)
     return [each for each, _ in declared]
+
+
+@cache
+def _pattern(path: str) -> re.Pattern[str]:
+    return compile_path(path)[0]
+
+
+class _LazyRoute(BaseRoute):
+    """Builds FastAPI's route at the first request for its path. Building all of them would delay each start."""
+
+    def __init__(self, declaration: Route, handler: Callable[..., Any], dependencies: Sequence[Depends]) -> None:
+        self._declaration, self._handler, self._dependencies = declaration, handler, dependencies
+        self.path, self.methods = declaration.path, {declaration.method}
+        self._pattern = _pattern(self.path)
+
+    @cached_property
+    def built(self) -> APIRoute:
+        return APIRoute(
+            self.path,
+            _answering(self._handler, self._declaration.status),
+            response_model=None,
+            methods=self.methods,
+            status_code=self._declaration.status,
+            tags=[*tags_of(self._declaration.name)],
+            dependencies=self._dependencies,
+            openapi_extra=dict(self._declaration.openapi),
+        )
+
+    def matches(self, scope: Scope) -> tuple[Match, Scope]:
+        return self.built.matches(scope) if self._pattern.match(scope["path"]) else (Match.NONE, {})
+
+    async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
+        await self.built.handle(scope, receive, send)
 
 
 def _answering(handler: Callable[..., Any], status: int) -> Callable[..., Any]:
@@ -237,6 +264,7 @@ class DescribedApp(FastAPI):
         """Return the document. It is written at the first request for it."""
         from node.api.openapi import describe
 
+        self.routes[:] = [each.built if isinstance(each, _LazyRoute) else each for each in self.routes]
         known = self.openapi_schema
         document = super().openapi()
         if document is not known:
@@ -254,10 +282,9 @@ class RouteTable:
             DeclarationError: two have the same name.
         """
         self.routes = tuple(routes)
-        names = [each.name for each in self.routes]
-        if twice := {name for name in names if names.count(name) > 1}:
+        if twice := {name for name, count in Counter(each.name for each in self.routes).items() if count > 1}:
             raise DeclarationError(f"{min(twice)} is declared twice")
-        self._patterns = [(each, each.method, compile_path(each.path)[0]) for each in self.routes]
+        self._patterns = [(each, each.method, _pattern(each.path)) for each in self.routes]
 
     def find(self, method: str, path: str) -> tuple[Route | None, dict[str, str]]:
         """Return the route of a request, if there is one, and the parameters in its path."""

@@ -57,8 +57,9 @@ async def test_a_provider_that_fails_is_named_until_it_works_again(tmp_path: Pat
     assert any(f"the keys of {provider.issuer}" in each for each in warnings)
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_a_gateway_counts_as_down_only_after_its_silence_and_only_if_there_is_one(tmp_path: Path) -> None:
+async def test_a_gateway_counts_as_down_only_after_its_silence_and_only_if_there_is_one(
+    tmp_path: Path, autojump_clock: trio.abc.Clock
+) -> None:
     async with watching(tmp_path) as without, watching(tmp_path, gateway=GatewaySettings(url=URL)) as watch:
         at_start = watch.is_gateway_silent
         await trio.sleep(GATEWAY_SILENT_S + 1)
@@ -69,8 +70,9 @@ async def test_a_gateway_counts_as_down_only_after_its_silence_and_only_if_there
         assert ["no gateway" in each for each in warnings] == [True]
 
 
-@pytest.mark.usefixtures("autojump_clock")
-async def test_of_several_gateways_the_earliest_end_counts_until_it_is_renewed(tmp_path: Path) -> None:
+async def test_of_several_gateways_the_earliest_end_counts_until_it_is_renewed(
+    tmp_path: Path, autojump_clock: trio.abc.Clock
+) -> None:
     ending, renewed = GatewayReport({"atna.pem": 13 * DAY_S}), GatewayReport({"atna.pem": 15 * DAY_S})
     async with watching(tmp_path, gateway=GatewaySettings(url=URL)) as watch:
         watch.note_report(ending)
