@@ -149,8 +149,10 @@ def import_bundle(
     """Add each clinical resource of a FHIR R4 file as a record, unless the hospital already has it.
 
     BUNDLE is a Bundle or a resource in JSON or XML, an NDJSON file, a CDA document, or a folder of them, about one
-    patient. You can import a file again, after an interruption or with new entries. A later version of a resource
-    corrects its record. Resources that were entered in error, or that the patient has erased, are left out.
+    patient. Resources inside other JSON, such as the export of a patient's app, are found too.
+
+    You can import a file again, after an interruption or with new entries. A later version of a resource corrects its
+    record. Resources that were entered in error, or that the patient has erased, are left out.
 
     If it is unclear which record an entry belongs to, the import leaves it out and continues. It then lists its
     questions, and exits with 1.
