@@ -104,7 +104,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
 
     With a ``client_id`` at the provider, the gateway serves the pages for staff, and asks for ``scope``. A page locks
     after ``idle_minutes``. ``offices`` maps the provider's roles to offices. The member's key signs at most
-    ``signatures_per_day`` calls for each office.
+    ``signatures_per_day`` calls for each office, and for the desk only within ``desk_minutes`` of a login.
     """
 
     url: Annotated[str, msgspec.Meta(pattern=r"\A(https?://[a-z0-9.:\[\]-]{1,255}(/[A-Za-z0-9._~-]+)*)?\Z")] = ""
@@ -127,6 +127,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     client_id: Annotated[str, msgspec.Meta(max_length=255)] = ""
     scope: Annotated[str, msgspec.Meta(max_length=1024)] = "openid profile fhirUser user/*.rs user/Consent.c"
     idle_minutes: Annotated[int, msgspec.Meta(ge=1, le=240)] = 10
+    desk_minutes: Annotated[int, msgspec.Meta(ge=5, le=840)] = 60
     offices: Annotated[dict[str, str], msgspec.Meta(max_length=256)] = {}
     signatures_per_day: Annotated[int, msgspec.Meta(ge=0, le=100_000)] = 200
 

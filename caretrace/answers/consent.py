@@ -184,6 +184,22 @@ class LabelKeeper(Struct, kw_only=True):
     encryption_key: Hex
 
 
+class SensitiveRecord(Struct, kw_only=True):
+    """A record, and the ``topics`` whose exclusion would shut it: labels, and the category ``genetics``."""
+
+    record: Id
+    custodian: str
+    category: str
+    topics: list[str]
+
+
+class SensitiveRecords(Struct, kw_only=True):
+    """A patient's sensitive records, except those that wait. No rule reaches the labels of members ``not_covered``."""
+
+    records: list[SensitiveRecord]
+    not_covered: list[str]
+
+
 class SealedLabelRule(Struct, kw_only=True):
     """The sealed answer of a patient's hospital to a question about a rule by label."""
 

@@ -152,6 +152,8 @@ class PatientFile(Struct, kw_only=True):
     second_member_needed: bool
     objected: bool
     checks: list[IdentityCheckNote]
+    pages: str | None = None
+    """The address of the pages on which patients claim a file."""
 
 
 class NewIdentityCheck(Struct, kw_only=True):

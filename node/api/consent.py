@@ -21,6 +21,8 @@ from caretrace.answers.consent import (
     ReadsCheck,
     RefusedRead,
     SealedLabelRule,
+    SensitiveRecord,
+    SensitiveRecords,
     TriedRead,
 )
 from caretrace.keys.did import parse_did
@@ -63,11 +65,12 @@ from node.api.routes import (
 from node.api.services import Services, words_in
 from node.api.study import check_with_sealed_rule
 from node.api.trail import named
-from node.contracts.entries import CONSENTS, RECORDS
+from node.contracts.entries import CONSENTS, RECORDS, present_name
 from node.contracts.rule import ContractError
 from node.member.threads import in_thread
 from node.records.access import WAITS, why_waits
 from node.records.labels import SEALED_RULE
+from node.records.sensitive import current_records, find_topics
 from node.views.access import check_consent, check_for_study, check_reads
 from node.views.consent import (
     draft,
@@ -290,11 +293,12 @@ def known_consent(state: StateReader, consent: str) -> bytes:
 
 # --- Rules by label ---------------------------------------------------------------------------------------------------
 
+PREVIEWED_PER_TURN = 200
 Code = Annotated[str, Query(max_length=32)]
 
 
 class LabelRules:
-    """The routes that turn a sensitivity into the tags by which a consent or an exclusion names it."""
+    """The routes that turn a sensitivity into the tags by which a rule names it, and that show its records."""
 
     def __init__(self, services: Services) -> None:
         """Use a node's parts."""
@@ -336,6 +340,40 @@ class LabelRules:
         with custody_problems():
             answer = await self._labels.write_rule(person(patient, "patient"), sealed)
         return SealedLabelRule(patient=patient, answer=answer.hex())
+
+    @route("GET /v1/sensitive-records", reveals=Reveals.RECORDS, people=rights.patient_or_readers)
+    async def sensitive_records(self, request: Request, patient: PatientDid) -> SensitiveRecords:
+        """A patient's sensitive records, the newest first, with the topics whose exclusion would shut each.
+
+        Only the patient's own hospital can read the labels of all hospitals, so only its node answers.
+        """
+        services, did = self._services, person(patient, "patient")
+        refuse_excluded(request, services, did)
+        with custody_problems():
+            if (keeper := services.labels.keeper(did).name) != services.custodian.member:
+                detail, hint = "only the patient's own hospital can read all labels", f"ask the node of {keeper}"
+                raise ProblemError(409, "labels.other_hospital", detail, hint=hint)
+            denials, not_covered = await services.labels.denials(did)
+        state, known = services.ledger.state, services.held.knowledge().known
+        if request.scope.get("asked") is None:
+            await services.listings.note(did, None)
+        records, shown = current_records(state, did), list[SensitiveRecord]()
+        # In turns, so that a large file does not delay agreement.
+        while some := await in_thread(lambda: dict(islice(records, PREVIEWED_PER_TURN)), reads_only=True):
+            topics = await in_thread(find_topics, state, some.items(), denials, known, reads_only=True)
+            # The topic of a result that waits for a conversation would tell the patient the result.
+            waits = await services.waiting.until(list(topics))
+            shown += [
+                SensitiveRecord(
+                    record=IdKind.RECORD.id(record),
+                    custodian=present_name(some[record].custodian, state),
+                    category=some[record].category,
+                    topics=topics[record],
+                )
+                for record, until_ms in zip(topics, waits, strict=True)
+                if until_ms is None
+            ]
+        return SensitiveRecords(records=shown, not_covered=list(not_covered))
 
 
 # --- Requests for a consent -------------------------------------------------------------------------------------------

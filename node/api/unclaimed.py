@@ -116,6 +116,7 @@ class UnclaimedFiles:
             second_member_needed=unclaimed and not concerned_members(state, did) <= own,
             objected=await self._registrar.has_objected(did),
             checks=checks,
+            pages=self._services.mailer.pages or None,
         )
 
     @route(

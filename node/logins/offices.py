@@ -32,6 +32,7 @@ from node.logins.people import (
     why_no_role,
 )
 from node.logins.tokens import (
+    FRESH_LOGIN_S,
     Login,
     ScopeError,
     require_fresh,
@@ -135,7 +136,8 @@ class Offices:
         is_of_court = isinstance(call.arguments, AppointGuardian) and len(call.body.signers) > 1
         if call.method.name not in SIGNED_FOR.get(office, ()) or is_of_court:
             raise ScopeError("office.not_permitted", f"the hospital does not sign {call.method.name} for the {office}")
-        require_fresh(login, self._now_s(), "a signature in the hospital's name")
+        age_max_s = 60 * self._settings.desk_minutes if office == "desk" else FRESH_LOGIN_S
+        require_fresh(login, self._now_s(), "a signature in the hospital's name", age_max_s)
         self._signed = [each for each in self._signed if each.time_s > self._now_s() - DAY_S]
         # A call that is signed twice counts once.
         others = {each.transaction: each.sub for each in self._signed if each.office == office}

@@ -330,14 +330,14 @@ def _listed(claim: str | Sequence[str]) -> Sequence[str]:
     return (claim,) if isinstance(claim, str) else claim
 
 
-def require_fresh(login: Login, now_s: int, what: str) -> None:
+def require_fresh(login: Login, now_s: int, what: str, age_max_s: int = FRESH_LOGIN_S) -> None:
     """Check that a person has logged in just now. Attack: somebody uses an unlocked screen.
 
     Raises:
         ScopeError: the login is too old, or its time is unknown or in the future.
     """
-    if login.logged_in_s is None or login.logged_in_s < now_s - FRESH_LOGIN_S:
-        detail = f"{what} needs a login within the last {FRESH_LOGIN_S // 60} minutes (auth_time)"
+    if login.logged_in_s is None or login.logged_in_s < now_s - age_max_s:
+        detail = f"{what} needs a login within the last {age_max_s // 60} minutes (auth_time)"
         raise ScopeError("token.old_login", detail)
     if login.logged_in_s > now_s + LEEWAY_S:
         detail = f"{what} needs a recent login, but auth_time is in the future; the provider must state it in seconds"

@@ -10,4 +10,5 @@
   member. ``erasure`` destroys it. Each file has the messages that nodes exchange about its subject.
   ``access`` uses ``expected_permits`` to serve in the block of the request, and ``content_kinds`` for titles.
 * Labels: ``labels`` keeps their keys, and creates and reads tags. ``newcomers`` fetches the keys of new patients.
+  ``sensitive`` finds the records that an exclusion of a topic would shut.
 """

@@ -50,6 +50,7 @@ from caretrace.protocol.codes import (
     labels_meant,
     labels_within,
     marks_in,
+    placeholder,
     read_mark,
     record_mark,
     rule_mark,
@@ -658,6 +659,25 @@ class Labels:
         known, bearers = set(tags_of(key).values()), find_bearers(self._context.state, patient, self._context.now_s())
         strange = {bearer.custodian async for bearer in bearers if bearer.custodian and not bearer.tags <= known}
         return Tagged(tag_of(key, sensitivity), tuple(sorted(strange)))
+
+    async def denials(self, patient: bytes) -> tuple[dict[str, Provision], tuple[str, ...]]:
+        """Return the exclusion of everybody from each label, and the custodians whose labels such a rule misses.
+
+        Only the patient's hospital can do this. If no record has a label, it returns nothing and creates no key.
+
+        Raises:
+            LabelKeyError: the patient's key is not available.
+        """
+        state = self._context.state
+        if not [bearer async for bearer in find_bearers(state, patient, self._context.now_s()) if bearer.custodian]:
+            return {}, ()
+        key = await self._key(patient, is_for_record=False)
+        writer, written = _RuleWriter(state, patient, key, await self._rules(patient)), dict[str, Provision]()
+        for label in SENSITIVITIES:
+            draft = Provision(effect="deny", tags=tuple(map(placeholder, labels_meant(label, "deny"))))
+            written[label] = writer.write(draft, is_exclusion=True)
+        # Which custodians a denial misses does not depend on its label.
+        return written, (await self._answer_with(patient, key, written[GENERAL_LABELS[0]])).not_covered
 
     def keeper(self, patient: bytes) -> MemberEntry:
         """Return the member that keeps the patient's key, and writes the tags of their rules.

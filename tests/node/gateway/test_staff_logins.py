@@ -265,8 +265,9 @@ async def test_a_login_in_the_future_is_not_fresh_unless_the_clocks_differ_a_lit
 async def test_each_signature_needs_a_fresh_login_is_logged_and_counts_against_a_daily_limit(ward: Ward) -> None:
     first, second, third = map(ward.registration, ("max", "mia", "moe"))
     async with ward.running(signatures_per_day=2):
-        stale = await sponsor(await ward.pc("eva", age=301), "desk", first)
-        desk = await ward.pc("eva")
+        stale = await sponsor(await ward.pc("eva", age=3601), "desk", first)
+        stale_officer = await sponsor(await ward.pc("ruth", age=301), "officer", ward.call(REVIEW))
+        desk = await ward.pc("eva", age=3000)
         forged = await sponsor(desk, "desk", (first[0], second[1]))
         signature = bytes.fromhex((await sponsor(desk, "desk", first)).json()["signature"])
         envelope = msgspec.msgpack.encode([encode_envelope(first[0], [*first[1], signature])])
@@ -281,6 +282,7 @@ async def test_each_signature_needs_a_fresh_login_is_logged_and_counts_against_a
         next_day = await sponsor(await ward.pc("eva"), "desk", ward.registration("moe"))
 
     assert [stale.status_code, forged.status_code, told(stale)] == [403, 400, "token.old_login"]
+    assert told(stale_officer) == "token.old_login"
     assert [told(each) for each in (registered, *within, other_office, next_day)] == [200] * 5
     assert told(beyond) == "office.limit_reached"
     assert metrics.registry.get_sample_value("caretrace_office_signatures_refused_total") == 1
