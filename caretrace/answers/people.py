@@ -92,6 +92,21 @@ class PractitionerPage(Struct, kw_only=True):
     next: Did | None = None
 
 
+class Physician(Struct, kw_only=True):
+    """A physician whom a search by name has found."""
+
+    did: Did
+    name: str
+    member: str
+
+
+class Physicians(Struct, kw_only=True):
+    """The result of a search by name. With ``limit_reached``, it has only people whose name the caller may know."""
+
+    physicians: list[Physician]
+    limit_reached: bool
+
+
 class PractitionersPatient(Struct, kw_only=True):
     """For which ``purposes`` a patient's consents let a practitioner read, and until when.
 

@@ -17,6 +17,7 @@ from starlette.responses import Response
 
 from caretrace.answers import people as answers
 from caretrace.answers.ledger import MemberSignature
+from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import AppointGuardian, FinishRecovery
@@ -50,15 +51,15 @@ from node.api.routes import (
     route,
 )
 from node.api.services import Services
-from node.contracts.entries import MEMBERS, PEOPLE, Person, Practitioner, acts_for
-from node.contracts.signers import is_unclaimed, load_speaker
+from node.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, Person, Practitioner, acts_for, present_name
+from node.contracts.signers import is_unclaimed, load_speaker, validity
 from node.execution.includable import window_refusal
 from node.member.threads import in_thread
 from node.people import patient_names
 from node.people.devices import device_of
 from node.people.key_boxes import BoxUse, KeptBoxes, KeyBoxError
 from node.people.patient_names import OpenedLink
-from node.people.staff import StaffError, StaffList, Text
+from node.people.staff import StaffError, StaffList, Text, find_by_name, has_words
 from node.people.unclaimed import NOT_CHECKED
 from node.views.people import (
     list_practitioners,
@@ -75,6 +76,12 @@ from node.views.rendering import LIST_LENGTH_MAX, show_id, show_time_ms
 # --- Who people are, and whose patients -------------------------------------------------------------------------------
 
 After = Annotated[str, Query(max_length=64, description="the value next of the previous page")]
+
+
+class PhysicianSearch(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
+    """Whole words of a physician's name, in any order and letter case. Titles and accents do not count."""
+
+    name: Text
 
 
 class People:
@@ -154,6 +161,34 @@ class People:
         return answers.PractitionerPage(
             practitioners=listed[:limit], next=next_after(listed, limit, lambda each: each.did)
         )
+
+    @route(
+        "POST /v1/practitioners/find",
+        reveals=Reveals.STAFF,
+        people=rights.anyone_for_their_part,
+        body=JSON.of(PhysicianSearch),
+    )
+    async def find(self, request: Request) -> answers.Physicians:
+        """Find the enrolled physicians of all members whose name has each word of ``name``.
+
+        A caller gets only the names that ``GET /v1/people/{did}?choosing=true`` would tell, within the same limit.
+        """
+        typed, asked = decode_json(await request.body(), PhysicianSearch).name, request.scope.get("asked")
+        state, staff = self._ledger.state, self._services.staff
+        lists = [staff.of(member) for member in MEMBER_NAMES.get(state)]
+        found = list[answers.Physician]()
+        for did in await in_thread(find_by_name, lists, typed, reads_only=True):
+            who = PEOPLE.get(state, did)
+            if not isinstance(who, Practitioner) or who.role != "physician" or validity(who, self._time_s, state):
+                continue
+            # Attack: a hospital's list gives a name to somebody of another hospital.
+            name = staff.name_of(did, who.member)
+            if not name or not has_words(name, typed):
+                continue
+            if asked is None or await self._names.may_learn(asked, did, who.member, is_choosing=True):
+                found.append(answers.Physician(did=encode_did(did), name=name, member=present_name(who.member, state)))
+        is_limit_reached = asked is not None and self._names.is_limit_reached(asked)
+        return answers.Physicians(physicians=found, limit_reached=is_limit_reached)
 
     @route("GET /v1/practitioners/{did}/patients", reveals=Reveals.CONSENTS, people=rights.person_in_path)
     async def patients(self, did: PathDid, after: After = "", limit: Limit = LIST_LENGTH_MAX) -> answers.PatientPage:

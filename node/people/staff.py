@@ -7,7 +7,8 @@ The privacy officer's table of staff is a different list: see ``node.access_log.
 """
 
 import logging
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
+from functools import lru_cache
 from hashlib import sha256
 from typing import Annotated, NamedTuple
 
@@ -17,6 +18,7 @@ import trio
 from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from node.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, STUDIES, Practitioner, acts_for, present_name
+from node.fhir.people import plain_words
 from node.member.context import MemberContext
 from node.member.custodian import PeerUnreachableError
 from node.member.followers import Follower, unfinished_of
@@ -73,6 +75,28 @@ class StaffError(Exception):
         """Give the code and the reason."""
         super().__init__(detail)
         self.code = code
+
+
+def has_words(name: str, typed: str) -> bool:
+    """Tell whether a name has all words that somebody has typed. A title alone matches nobody."""
+    wanted = set(plain_words(typed))
+    return bool(wanted) and wanted <= set(plain_words(name))
+
+
+def find_by_name(lists: Iterable[StaffList], typed: str) -> list[bytes]:
+    """Return the DIDs in these lists whose name has all words that somebody has typed."""
+    wanted = plain_words(typed)
+    found = (set.intersection(*(_by_word(each).get(word, set()) for word in wanted)) for each in lists if wanted)
+    return sorted(set[bytes]().union(*found))
+
+
+@lru_cache(maxsize=64)
+def _by_word(staff: StaffList) -> dict[str, set[bytes]]:
+    index: dict[str, set[bytes]] = {}
+    for did, name in staff.names:
+        for word in plain_words(name):
+            index.setdefault(word, set()).add(did)
+    return index
 
 
 class StoredList(NamedTuple):

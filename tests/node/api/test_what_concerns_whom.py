@@ -425,6 +425,26 @@ async def test_a_name_is_told_to_colleagues_and_to_those_who_see_it_in_a_line_or
     assert (did(BEN) in listed.text, NAME in listed.text) == (True, False)
 
 
+async def test_a_patient_finds_a_physician_by_whole_words_of_the_name_within_the_same_limit(
+    network: Network, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rights, "CHOICES_PER_DAY", 1)
+    async with network.people_at("north") as client:
+
+        async def find(name: str, who: Actor = PAT) -> tuple[list[str], bool]:
+            found = (await client.post("/v1/practitioners/find", json={"name": name}, auth=By(who))).json()
+            return [each["did"] for each in found["physicians"]], found["limit_reached"]
+
+        nobody = [await find(name) for name in ("Dr", "", "Ose", "Bob Osei")]
+        ben = [await find(name) for name in ("osei", "Prof. ÓSEI,  Ben")]
+        beyond, by_code = await find("Lind"), await client.get(f"/v1/people/{did(BOB)}?choosing=true", auth=By(PAT))
+        by_a_stranger_of_the_staff = await find("Osei", DORA)
+
+    assert nobody == [([], False)] * 4
+    assert ben == [([did(BEN)], True)] * 2
+    assert (beyond, by_code.json()["name"], by_a_stranger_of_the_staff[0]) == (([], True), None, [])
+
+
 async def test_a_patient_who_chooses_whom_to_let_in_gets_a_few_names_a_day(
     network: Network, monkeypatch: pytest.MonkeyPatch
 ) -> None:
