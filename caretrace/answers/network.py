@@ -6,9 +6,12 @@ from caretrace.answers.fields import Hex, Omittable, Time
 
 
 class CallSummary(Struct, kw_only=True):
-    """A call without its people. ``member`` pays for it. ``done`` and ``refused`` count its records, or else itself."""
+    """A call without its people. ``member`` pays for it. ``done`` and ``refused`` count its records, or else itself.
 
-    transaction: Hex
+    The vote of another member has no ``transaction`` if the caller may not request that.
+    """
+
+    transaction: Omittable[Hex] = UNSET
     method: str
     member: str
     done: int

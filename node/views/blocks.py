@@ -1,5 +1,7 @@
 """Summarises blocks: which calls they hold, without the people whom those concern."""
 
+from msgspec import UNSET
+
 from caretrace.answers.network import BlockSummary, CallSummary
 from caretrace.protocol.block import OUTCOME, single_outcomes
 from caretrace.protocol.codec import encode
@@ -19,13 +21,14 @@ def summarise_block(ledger: Ledger, height: int, viewer: Viewer | None, calls_ma
     envelopes = block.envelopes[:calls_max]
     for index, envelope in enumerate(envelopes):
         body, outcome = decode_transaction(envelope).body, OUTCOME.decode(block.outcomes[index])
+        is_seen = viewer is None or viewer.sees_outcome(ledger, height, index, outcome)
         # What the members decide about their network concerns all of them.
-        if viewer is None or body.method.startswith("network.") or viewer.sees_outcome(ledger, height, index, outcome):
+        if is_seen or body.method.startswith("network."):
             codes = [each.code for each in single_outcomes(outcome)]
             done = codes.count("ok")
             calls.append(
                 CallSummary(
-                    transaction=outcome.id.hex(),
+                    transaction=outcome.id.hex() if is_seen else UNSET,
                     method=body.method,
                     member=body.payer,
                     done=done,

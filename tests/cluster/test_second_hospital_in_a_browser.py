@@ -70,6 +70,7 @@ def judge_it_unjustified(network: RunningNetwork) -> None:
         officer.press("[data-case] .grave")
         officer.see("#said", "Your decision is recorded")
         officer.press("nav a", "Network")
+        officer.press("#member-details summary")
         officer.see("tbody tr", "its next emergency needs a second hospital")
         officer.see("[data-proposal]", "West Hospital treats no patients")
         check(officer)

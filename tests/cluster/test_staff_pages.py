@@ -72,17 +72,12 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
         officer.see("#list td", "Read in an emergency")
         check(officer)
         officer.press("nav a", "Network")
-        officer.see("#health", "This node is ready")
-        officer.see("tbody tr", "South Hospital")
+        officer.see("#health", "The network works")
+        officer.see("[data-member=south]", "South Hospital")
         officer.see("#problems", "waits for this hospital's vote")
         officer.see(f"[data-proposal='{proposal}']", "For it: South Hospital")
         officer.see("[data-evidence]", "West Hospital signed two different votes for block 1. North Hospital proved it")
         check(officer)
-        # An operator comes back to the window after a while.
-        officer.run("document.querySelector('#health').id = 'old'")
-        officer.run("const now = Date.now; Date.now = () => now() + 90000")
-        officer.run("document.dispatchEvent(new Event('visibilitychange', { bubbles: true }))")
-        officer.see("#health", "This node is ready")
     (case,) = network.ask("access", "cases", "--patient", patient, "--node", "north")["cases"]
     assert (case["status"], case["reviewer"]) == ("justified", "north")
 

@@ -14,9 +14,11 @@ import { loadStyle } from './styles.js';
  * @property {number} [height]
  * @property {{ low?: number, high?: number }} [band] a range that is shaded, such as the usual one of a result
  * @property {boolean} [isFromZero]
+ * @property {boolean} [isCount] the axis has whole numbers only
  */
 
 const DAY_S = 86_400;
+const WHOLE_STEPS = [1, 10, 100, 1e3, 1e4, 1e5, 1e6, 1e7].flatMap((power) => [power, 2 * power, 5 * power]);
 
 /** @param {string} name */
 const colour = (name) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
@@ -55,7 +57,7 @@ function shade(drawing, { low, high }) {
  * @param {Series} series
  * @param {PlotOptions} options
  */
-export async function plot(series, { label, height = 200, band, isFromZero = false }) {
+export async function plot(series, { label, height = 200, band, isFromZero = false, isCount = false }) {
   const [{ default: UPlot }] = await Promise.all([import('../vendor/uplot/uPlot.esm.js'), loadStyle('/vendor/uplot/uPlot.min.css')]);
   const element = Object.assign(document.createElement('div'), { className: 'plot' });
   element.setAttribute('role', 'img');
@@ -68,8 +70,8 @@ export async function plot(series, { label, height = 200, band, isFromZero = fal
     height,
     legend: { show: false },
     cursor: { show: false },
-    scales: { y: { range: (_, min, max) => UPlot.rangeNum(Math.min(min ?? 0, ...limits), Math.max(max ?? 1, ...limits), 0.1, true) } },
-    axes: [{ ...axis, size: 28, space: 90, values: timeLabels }, { ...axis, values: (_, ticks) => ticks.map(number) }],
+    scales: { y: { range: (_, min, max) => UPlot.rangeNum(Math.min(min ?? 0, ...limits), Math.max(max ?? 1, ...limits, isCount ? 1 : -Infinity), 0.1, true) } },
+    axes: [{ ...axis, size: 28, space: 90, values: timeLabels }, { ...axis, ...(isCount && { incrs: WHOLE_STEPS }), values: (_, ticks) => ticks.map(number) }],
     series: [{}, { stroke: () => colour('--accent'), width: 2, points: { fill: () => colour('--accent') } }],
     hooks: { drawClear: band ? [(drawn) => shade(drawn, band)] : [] },
   }, [series.times, series.values], element);
