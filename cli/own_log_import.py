@@ -214,7 +214,8 @@ def line_row(access: Access) -> list[str]:
 
 
 _ROWS_MAX = 2_000_000
-_BATCH_BYTES = 500_000
+_BATCH_BYTES = 900_000
+"""A node takes 1 MiB at once. Each batch rewrites the lists of its family names."""
 _ANOTHER = EventError("number", "the hospital knows it with another name or birth date; see caretrace patient name")
 
 _Refusals = dict[tuple[str, str], list[Any]]

@@ -423,6 +423,10 @@ def _place(patient: bytes, place: int) -> bytes:
 _FIRST_BIRTH = date(1900, 1, 1)
 _SYSTEMS_MAX = 32
 _SYSTEMS = b"systems of numbers"
+_PATTERNS_MAX = 32
+_PATTERNS = b"patterns of numbers"
+"""Lists how the numbers of imported tables are written: ``urn:north|P-00000`` for ``urn:north|P-04711``."""
+_PATTERNED = re.compile(r"(.+\|[^0-9|]{0,3})([0-9]{1,20})")
 
 
 class NamedPatient(NamedTuple):
@@ -464,9 +468,11 @@ class PatientNames:
 
     Attributes:
         are_withheld: set while a restored home may have names that were forgotten. Reading one then fails.
+        additions, removals: count the changes since the start, for those who keep names in memory.
     """
 
     are_withheld = False
+    additions = removals = 0
 
     def __init__(self, data_keys: DataKeys, numbers: PatientNumbers, system: str = "") -> None:
         """``system`` is that of the numbers which people type without one."""
@@ -550,9 +556,14 @@ class PatientNames:
         return refused
 
     def _import(self, number: str, stated: Demographics) -> bool:
-        if (known := self.by_number(number)) is None:
-            self._keep(number, _Entry(stated, 1))
-        elif stated != known.person:
+        self._require_shown()
+        # Most rows are of patients without a key, and new or unchanged. Two reads decide that.
+        before, is_keyless = self._stored(number), self._numbers.owner(number) is None
+        if is_keyless and (before is None or before.typed_for):
+            self._replace(number, before, _Entry(stated, 1))
+        elif is_keyless and before and before.person == stated:
+            return True
+        elif (known := self.by_number(number)) and stated != known.person:
             if traits_of([known.person.resource()]).differences(traits_of([stated.resource()])):
                 return False
             if (person := known.person.updated(stated)) != known.person:
@@ -566,20 +577,20 @@ class PatientNames:
 
     def stored(self, numbers: Iterable[str]) -> list[Demographics]:
         """Return what ``forget`` would remove."""
-        entries = (_load(self._data_keys, _index("person", number), _Entry) for number in numbers)
-        return [each.person for each in entries if each]
+        return [each.person for each in map(self._stored, numbers) if each]
 
     def forget(self, numbers: Iterable[str]) -> None:
         """Remove the names, birth dates and addresses under these numbers, and their digests."""
         with self._changing:
             for number in numbers:
-                if entry := _load(self._data_keys, _index("person", number), _Entry):
+                if entry := self._stored(number):
                     for index in _indexes(entry.person):
                         self._unlist(index, number)
                 self._numbers.forget_traits(number)
                 self._data_keys.forget_known(_index("person", number))
                 if self._numbers.owner(number) is None:
                     self._unlist(_value_index(number), number)
+                self.removals += 1
 
     def adopted_number(self, old: "PatientNames", member: str, number: str) -> str:
         """Return what a number of the predecessor ``member`` is called here.
@@ -622,7 +633,9 @@ class PatientNames:
         # Earlier releases stored numbers without an index.
         systems = (self._system, *self._listed(_SYSTEMS))
         exact = [f"{system}|{typed.strip()}" for system in systems if system]
-        return list(dict.fromkeys((*exact, *self._listed(_value_index(typed)))))
+        plain = plain_number(typed)
+        by_pattern = (each for p in self._listed(_PATTERNS) if plain_number(each := _in_pattern(p, plain)) == plain)
+        return list(dict.fromkeys((*exact, *self._listed(_value_index(typed)), *by_pattern)))
 
     def _patients(self, numbers: Iterable[str]) -> list[NamedPatient]:
         found: dict[bytes | str, NamedPatient] = {}
@@ -635,20 +648,29 @@ class PatientNames:
         entries = filter(None, map(self._entry, numbers))
         return max(entries, key=lambda each: each.revision, default=_Entry(Demographics(), 0))
 
-    def _entry(self, number: str) -> _Entry | None:
+    def _require_shown(self) -> None:
         if self.are_withheld:
             raise VaultUnreachableError(
                 "this node was restored, and shows no names until it has asked the other members whom it has forgotten"
             )
-        entry = _load(self._data_keys, _index("person", number), _Entry)
+
+    def _stored(self, number: str) -> _Entry | None:
+        return _load(self._data_keys, _index("person", number), _Entry)
+
+    def _entry(self, number: str) -> _Entry | None:
+        self._require_shown()
+        entry = self._stored(number)
         return None if entry and entry.typed_for not in (b"", self._numbers.owner(number)) else entry
 
     def _keep(self, number: str, entry: _Entry) -> None:
-        before = _load(self._data_keys, _index("person", number), _Entry)
+        self._replace(number, self._stored(number), entry)
+
+    def _replace(self, number: str, before: _Entry | None, entry: _Entry) -> None:
         if entry == before:
             return
+        self.additions += 1
         if system := number.rpartition("|")[0]:
-            self._list(_value_index(number), number)
+            self._index_value(number)
             if len(self._listed(_SYSTEMS)) < _SYSTEMS_MAX:
                 self._list(_SYSTEMS, system)
         indexes = _indexes(entry.person)
@@ -658,6 +680,15 @@ class PatientNames:
             self._data_keys.keep_known(_index("person", number), msgspec.msgpack.encode(entry))
         for index in _indexes(before.person) - indexes if before else ():
             self._unlist(index, number)
+
+    def _index_value(self, number: str) -> None:
+        """Let a typed number find this one. A table's numbers share a few patterns, which saves a seal for each."""
+        if self._batch.lists is not None and (found := _PATTERNED.fullmatch(number)):
+            pattern, known = found[1] + "0" * len(found[2]), self._listed(_PATTERNS)
+            if pattern in known or len(known) < _PATTERNS_MAX:
+                self._list(_PATTERNS, pattern)
+                return
+        self._list(_value_index(number), number)
 
     def _listed(self, index: bytes) -> list[str]:
         lists = {} if self._batch.lists is None else self._batch.lists
@@ -689,6 +720,11 @@ def _index(kind: str, text: str) -> bytes:
 def plain_number(number: str) -> str:
     """Return a number without its system, letter case, separators and leading zeros."""
     return re.sub(r"[\W_]", "", number.rpartition("|")[2].casefold()).lstrip("0")
+
+
+def _in_pattern(pattern: str, plain: str) -> str:
+    start = pattern.rstrip("0")
+    return start + plain.removeprefix(plain_number(start)).zfill(len(pattern) - len(start))
 
 
 def _value_index(number: str) -> bytes:

@@ -14,6 +14,7 @@ from node.access_log.lines import LIST, PROGRAM
 from node.access_log.officer import kind_of
 from node.access_log.officer_rules import place_of
 from node.access_log.seals import NamePolicy
+from node.vault import store
 from tests.cli.conftest import enrol
 from tests.cli.test_one_list import LOOKS, link, log, seal
 from tests.support.operated_nodes import Operated, operated
@@ -255,6 +256,34 @@ def test_a_changed_or_removed_review_is_noticed(
         answer = ask(north, "reviews", exit_code=6)
 
     assert {problem for each in answer["reviews"] for problem in each["problems"]} == problems
+
+
+@pytest.mark.parametrize(
+    ("number", "typed", "other"),
+    [("0081", "81", "810"), ("P-0082", "p 0082", "82"), ("83", "00083", "P-0083"), ("8-4/b", "84B", "84")],
+)
+def test_an_imported_number_is_found_however_it_is_typed(north: Operated, number: str, typed: str, other: str) -> None:
+    take(north, "patients", f"MRN,Last name\n{number},Yilmaz\n")
+    names = north.nodes["north"].patient_search.names
+
+    assert [[each.number for each in names.by_typed_number(text)] for text in (typed, other)] == [
+        [f"urn:north|{number}"],
+        [],
+    ]
+    names.forget([f"urn:north|{number}"])
+    assert names.by_typed_number(typed) == []
+
+
+def test_a_table_of_patients_is_one_commit_and_one_row_for_each_patient(north: Operated, monkeypatch: Any) -> None:
+    commits, commit = list[int](), store._commit
+    monkeypatch.setattr(store, "_commit", lambda *all, **more: (commits.append(len(all[2])), commit(*all, **more)))
+    table = "MRN,Last name,DOB\n" + "".join(f"9{at:05},Ngata,1999-09-09\n" for at in range(50))
+
+    for _ in range(2):
+        take(north, "patients", table)
+
+    # The three others are the lists of the name, of the birth date, and of the patterns of numbers.
+    assert [each for each in commits if each] == [50 + 3]
 
 
 def test_rows_that_cannot_be_used_are_named_and_the_others_stored(north: Operated) -> None:
