@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from caretrace.client.errors import CareTraceError, Exit
 from node.access_log.intake import FormError, HeaderError
+from node.visible_files import visible_files
 from node.workbooks import WorkbookError, is_workbook, sheets
 
 _GZIP = b"\x1f\x8b"
@@ -27,17 +28,12 @@ class Part(NamedTuple):
 
 
 def files_in(path: Path) -> list[Path]:
-    """Return a file, or those in a folder and below it by name. Hidden files and those of open workbooks are left out.
+    """Return a file, or the visible ones of a folder.
 
     Raises:
         CareTraceError: a folder has none.
     """
-    if not path.is_dir():
-        return [path]
-    visible = (
-        each for each in path.rglob("*") if not any(n.startswith((".", "~$")) for n in each.relative_to(path).parts)
-    )
-    if not (files := sorted(each for each in visible if each.is_file())):
+    if not (files := visible_files(path)):
         raise CareTraceError(FormError.code, f"the folder {path} has no file", exit_code=Exit.USAGE)
     return files
 

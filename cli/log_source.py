@@ -64,7 +64,7 @@ def propose_source(session: Session, name: str, file: Path, columns: Sequence[st
     parse_config(before + _as_toml(name, source).encode(), {})
     try:
         source = replace(source, columns=_columns_of(file, source, named_columns(columns, LOG_TITLES)))
-        source, report, accesses = _tried(file, name, source)
+        source, report, accesses, notes = _tried(file, name, source)
     except FormError as error:
         raise unreadable(file, error) from None
     settings, is_written = _as_toml(name, source), chosen["write"] and bool(report.lines) and not report.refused
@@ -80,7 +80,9 @@ def propose_source(session: Session, name: str, file: Path, columns: Sequence[st
         step = "Nothing was written. If these lines are right, repeat the command with --write."
     fields = {"source": name, "settings": settings.strip(), "written": is_written, **msgspec.to_builtins(report)}
     text = "\n\n".join(filter(None, (settings.strip(), lines, refusal_table(report), step)))
-    return Answer(fields, text, exit_code=Exit.OK if report.lines and not report.refused else Exit.ERROR)
+    return Answer(
+        fields, text, "\n".join(notes), exit_code=Exit.OK if report.lines and not report.refused else Exit.ERROR
+    )
 
 
 def _columns_of(file: Path, source: LogSource, named: Mapping[str, str]) -> dict[LogColumn, str | tuple[str, ...]]:
@@ -109,19 +111,19 @@ def _columns_of(file: Path, source: LogSource, named: Mapping[str, str]) -> dict
     return cast("dict[LogColumn, Any]", {"time": time_columns if len(time_columns) > 1 else time_columns[0]} | found)
 
 
-def _tried(file: Path, name: str, source: LogSource) -> tuple[LogSource, Report, list[Access]]:
+def _tried(file: Path, name: str, source: LogSource) -> tuple[LogSource, Report, list[Access], list[str]]:
     """Read the first events. If dates are unclear, and only one order reads them all, the source gets that order."""
-    report, accesses = _sample(file, name, source)
+    report, accesses, notes = _sample(file, name, source)
     if not source.date_order and any("date_order" in each.reason for each in report.refusals):
         tried = ((each, *_sample(file, name, each)) for each in (replace(source, date_order=o) for o in ("dmy", "mdy")))
         # A date in the future is refused, and that would make a guess look like a fact.
         fitting = [each for each in tried if not any("not a date" in one.reason for one in each[1].refusals)]
         if len(fitting) == 1:
             return fitting[0]
-    return source, report, accesses
+    return source, report, accesses, notes
 
 
-def _sample(file: Path, name: str, source: LogSource) -> tuple[Report, list[Access]]:
+def _sample(file: Path, name: str, source: LogSource) -> tuple[Report, list[Access], list[str]]:
     accesses = list[Access]()
 
     def keep(some: Sequence[Access]) -> list[bool]:
@@ -129,8 +131,8 @@ def _sample(file: Path, name: str, source: LogSource) -> tuple[Report, list[Acce
         return [True] * len(some)
 
     intake = Intake(name, keep, lambda: round(time.time() * 1000))
-    read_parts(file, lambda part: intake.take(islice(Delivery(part.read, source), _EVENTS_TRIED)))
-    return intake.report, accesses
+    notes = read_parts(file, lambda part: intake.take(islice(Delivery(part.read, source), _EVENTS_TRIED)))
+    return intake.report, accesses, notes
 
 
 def _as_toml(name: str, source: LogSource) -> str:

@@ -2,8 +2,10 @@
 
 import csv
 import json
+import logging
 import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from functools import partial
 from io import BytesIO
 from pathlib import Path
 from typing import Any
@@ -12,7 +14,10 @@ from node.fhir.elements import values_at
 from node.fhir.file_formats import as_utf8
 from node.research.codes import LOINC, known_system, valid_code
 from node.research.deidentify import LocalCodes
+from node.visible_files import visible_files
 from node.workbooks import WorkbookError, is_workbook, only_sheet
+
+log = logging.getLogger("caretrace.custody")
 
 FILE_BYTES_MAX = 16 << 20
 _SHEET_CHARS_MAX = 16 << 20
@@ -34,12 +39,12 @@ class LoincMapError(Exception):
 
 
 class LoincMap:
-    """The table in a file, which is read again when it has changed."""
+    """The table in a file, or in the files of a folder. It is read again when it has changed."""
 
     def __init__(self, path: Path | None) -> None:
         """Without a path, the table is empty."""
         self._path = path
-        self._read: tuple[tuple[int, int], LocalCodes] = (-1, -1), {}
+        self._read: tuple[object, LocalCodes] = None, {}
 
     def codes(self) -> LocalCodes:
         """Return the table. This blocks on the disk.
@@ -49,29 +54,36 @@ class LoincMap:
         """
         if self._path is None:
             return {}
+        place = self._path
         try:
-            status = self._path.stat()
-            if status.st_size > FILE_BYTES_MAX:
-                raise LoincMapError(f"it is larger than {FILE_BYTES_MAX >> 20} MiB")
-            if self._read[0] != (stamp := (status.st_mtime_ns, status.st_size)):
-                self._read = stamp, parse_map(self._path.read_bytes())
+            files = {each: each.stat() for each in visible_files(place)}
+            if not 0 < sum(each.st_size for each in files.values()) <= FILE_BYTES_MAX:
+                raise LoincMapError(f"it is empty, or larger than {FILE_BYTES_MAX >> 20} MiB")
+            if self._read[0] != (stamp := [(file, each.st_mtime_ns, each.st_size) for file, each in files.items()]):
+                codes: LocalCodes = {}
+                for place in files:
+                    on_hidden = partial(log.warning, "%s: the sheet %r was not read: it is hidden", place)
+                    codes = parse_map(place.read_bytes(), codes, on_hidden)
+                self._read = stamp, codes
         except (OSError, LoincMapError) as error:
-            raise LoincMapError(f"{self._path}: {getattr(error, 'strerror', error)}") from None
+            raise LoincMapError(f"{place}: {getattr(error, 'strerror', error)}") from None
         return self._read[1]
 
 
-def parse_map(content: bytes) -> LocalCodes:
-    """Return the codes in a file.
+def parse_map(
+    content: bytes, known: LocalCodes | None = None, on_hidden: Callable[[str], None] = lambda _: None
+) -> LocalCodes:
+    """Return the codes in a file, with the ``known`` ones of other files. ``on_hidden`` gets each hidden sheet's title.
 
     Raises:
         LoincMapError: it has no table, a LOINC code is not valid, or one code has two LOINC codes.
     """
-    codes = dict[tuple[str, str], str]()
+    codes = dict(known or {})
     try:
-        file = BytesIO(content)
-        text = (
-            only_sheet(file, _SHEET_CHARS_MAX) if is_workbook(file) else as_utf8(content)[0].decode().lstrip("\ufeff")
-        )
+        if is_workbook(file := BytesIO(content)):
+            text = only_sheet(file, _SHEET_CHARS_MAX, on_hidden)
+        else:
+            text = as_utf8(content)[0].decode().lstrip("\ufeff")
         mappings = list(_of_concept_map(json.loads(text)) if text.lstrip().startswith("{") else _of_table(text))
     except WorkbookError as error:
         raise LoincMapError(str(error)) from None
@@ -83,7 +95,7 @@ def parse_map(content: bytes) -> LocalCodes:
             raise LoincMapError(f"{place}: {typed!r} is not a valid LOINC code" if code else f"{place} has no code")
         if codes.setdefault((system, code), loinc) != loinc:
             raise LoincMapError(f"{place}: {code!r} already has the LOINC code {codes[system, code]}")
-    if not codes:
+    if not mappings:
         raise LoincMapError("it has no LOINC code")
     return codes
 

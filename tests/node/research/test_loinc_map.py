@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from openpyxl import Workbook
 
 from node.research.loinc_map import LoincMap, LoincMapError, parse_map
 
@@ -63,3 +64,21 @@ def test_a_missing_file_is_an_error_and_a_changed_one_is_read_again(tmp_path):
     for code in ("A", "BB"):
         (tmp_path / "map.csv").write_text(f"code,loinc\n{code},4548-4")
         assert table.codes() == {("", code): "4548-4"}
+
+
+def test_a_folder_is_one_table_and_a_hidden_sheet_is_named(tmp_path, caplog):
+    book = Workbook()
+    for row in (["code", "loinc"], ["HB", "4548-4"]):
+        book.active.append(row)
+    book.create_sheet("Old codes").sheet_state = "hidden"
+    book.save(tmp_path / "blood.xlsx")
+    (tmp_path / "~$blood.xlsx").write_text("open")
+    (tmp_path / "sugar.csv").write_text("code,loinc\nGLU,2345-7")
+    table = LoincMap(tmp_path)
+
+    assert table.codes() == {("", "HB"): "4548-4", ("", "GLU"): "2345-7"}
+    assert "the sheet 'Old codes' was not read: it is hidden" in caplog.text
+
+    (tmp_path / "wrong.csv").write_text("code,loinc\nHB,2345-7")
+    with pytest.raises(LoincMapError, match=r"wrong\.csv: row 2: 'HB' already has"):
+        table.codes()
