@@ -18,11 +18,15 @@ class ComplaintNote(Struct, kw_only=True):
 
 
 class KnownPatient(Struct, kw_only=True):
-    """A patient as the hospital knows them. ``id`` names them in requests; it is null if they are forgotten."""
+    """A patient as the hospital knows them. ``id`` names them in requests; it is null if they are forgotten.
+
+    ``number`` is the one of their ``numbers`` that is likely the hospital's own, without its system.
+    """
 
     id: str | None
     did: Did | None
     numbers: list[str]
+    number: str | None = None
     name: str | None
     birth_date: str | None
     address: str | None
@@ -70,7 +74,7 @@ class FoundAccounts(Struct, kw_only=True):
 class ListScope(Struct, kw_only=True):
     """Which lines a list covers: those of a period, or all that came after a seal.
 
-    ``is_pending``: it begins where the last review ended. A review also says when its list was made.
+    ``is_pending``: it begins where the last review ended. ``listed`` is when a list of cases or of a review was made.
     """
 
     from_: Time = msgspec.field(name="from")

@@ -74,7 +74,7 @@ class Status(Struct, kw_only=True):
     """How a node is doing. ``why_not`` has the reasons why it is not ``ready``.
 
     Only the operator gets ``duties`` and ``older_programs``. ``history_from`` is the lowest stored block, if that is
-    above 1.
+    above 1. ``zone`` is the hospital's time zone, if its settings name one.
     """
 
     name: str
@@ -110,6 +110,7 @@ class Status(Struct, kw_only=True):
     quarantine: Omittable[list[QuarantinedLedger]] = UNSET
     state_unchecked_percent: Omittable[int] = UNSET
     recovery: Omittable[Reopening] = UNSET
+    zone: Omittable[str] = UNSET
 
 
 class Liveness(Struct, kw_only=True):

@@ -16,6 +16,7 @@
 | ``officer`` | answers the privacy officer's questions, and signs their reviews |
 | ``officer_rules`` | decides which accesses are unusual, and has the messages that the officer's commands send |
 | ``cases`` | groups the looks of a period into cases, by comparing them with peers and with chance |
+| ``case_lists`` | keeps the newest lists of cases in memory |
 | ``days`` | knows the hospital's local days |
 | ``login_journal`` | seals and reads who has logged in, and who had a call signed for an office |
 """

@@ -22,6 +22,9 @@ PEERS_MIN = 5
 SERVICE_PEOPLE_MIN, SERVICE_PATIENTS_MIN = 3, 10
 _SPREADS = 6
 _SPREAD_MIN = 0.7
+_NIGHT_SHIFT_SHARE = 0.1
+"""A department with this share of its looks at night has a night shift."""
+_RARE_SHARE = 0.01
 _ALWAYS = {"oneself": 4.0, "address": 2.0, "team": 1.0}
 """These reasons make a case however common they are, and add this much to its weight."""
 
@@ -45,6 +48,8 @@ class Contact:
         group: the person's peers: their departments, or else their role or source.
         patient, traits: the patient's id, and what is known of them.
         kinship: what both have in common, as keys of ``POINTS``; also ``team`` for a colleague of the own department.
+        accesses: how many lines the look has.
+        is_unlisted: the table of staff should have this person, and does not.
     """
 
     staffer: Staffer
@@ -55,6 +60,8 @@ class Contact:
     kinship: tuple[str, ...]
     day: date
     is_night: bool
+    accesses: int
+    is_unlisted: bool
 
 
 class Case(NamedTuple):
@@ -95,20 +102,21 @@ def find_cases(contacts: Sequence[Contact]) -> Caseload:
     usual_ties = _usual_ties(contacts)
     strangers = {at for at, each in enumerate(contacts) if each.tie > usual_ties[each.group]}
     untreated = {at for at, each in enumerate(contacts) if each.tie != Tie.TREATS}
-    hunts = _outliers(contacts, "many-patients", [strangers, range(len(contacts))], frozenset())
-    crowds = _outliers(contacts, "many-people", [strangers, untreated], _places(hunts))
+    hunts = _outliers(contacts, "many-patients", [(strangers, {}), (range(len(contacts)), {})], frozenset())
+    crowds = _outliers(contacts, "many-people", [(strangers, {}), (untreated, _need_of_care(contacts))], _places(hunts))
     # Their looks must not count as habits, or a busy snooper would excuse the whole ward.
     in_numbers = _places([*hunts, *crowds])
     chances = _Chances(contacts, strangers, in_numbers)
     grouped = defaultdict[tuple[Kind, str], dict[int, tuple[float, tuple[str, ...]]]](dict)
     for at, each in enumerate(contacts):
-        if (each.kinship or at in strangers) and (rated := chances.rate(each, is_stranger=at in strangers)):
+        is_odd = each.kinship or each.is_unlisted or at in strangers
+        if is_odd and (rated := chances.rate(each, is_stranger=at in strangers)):
             is_kin = not {"oneself", "address", "street", "surname"}.isdisjoint(rated[1])
             if is_kin or at not in in_numbers:
                 is_colleague = not is_kin and not {"team", "colleague"}.isdisjoint(rated[1])
                 grouped[("colleague", each.patient) if is_colleague else ("employee", each.staffer.id)][at] = rated
     cases = [
-        Case(kind, max(weight for weight, _ in looks.values()), {at: why for at, (_, why) in looks.items()})
+        Case(kind, _weight(looks.values()), {at: why for at, (_, why) in looks.items()})
         for (kind, _), looks in grouped.items()
     ]
     taken = _places(cases)
@@ -117,6 +125,19 @@ def find_cases(contacts: Sequence[Contact]) -> Caseload:
         cases += [case._replace(looks=left)] if left else []
     cases.sort(key=lambda each: (-each.weight, min(each.looks)))
     return Caseload(cases, [*_services(contacts, usual_ties, strangers)])
+
+
+def _weight(looks: Collection[tuple[float, tuple[str, ...]]]) -> float:
+    """Return the weight of some rated looks. Those without a task add up; a treatment needs several looks anyway."""
+    without_task = sum(not {"no-treatment", "unlisted"}.isdisjoint(why) for _, why in looks)
+    return max(weight for weight, _ in looks) + log10(max(1, without_task))
+
+
+def _need_of_care(contacts: Sequence[Contact]) -> dict[str, float]:
+    """Return how many times more people treat a patient than usual. Such a patient also needs more of the services."""
+    carers = Counter(patient for patient, _ in {(c.patient, c.staffer.id) for c in contacts if c.tie == Tie.TREATS})
+    usual = median_low(carers.values() or [1])
+    return {patient: count / usual for patient, count in carers.items() if count > usual}
 
 
 def _places(cases: Iterable[Case]) -> frozenset[int]:
@@ -155,15 +176,19 @@ def _norm(counts: Iterable[int]) -> _Norm:
 
 
 def _outliers(
-    contacts: Sequence[Contact], kind: Kind, choices: Sequence[Collection[int]], without: Collection[int]
+    contacts: Sequence[Contact],
+    kind: Kind,
+    choices: Sequence[tuple[Collection[int], Mapping[str, float]]],
+    without: Collection[int],
 ) -> list[Case]:
     """Return the people with far more patients than their peers, or the patients with far more people than others.
 
-    Each choice of looks is counted by itself. The first that stands out makes the case.
+    Each choice of looks is counted by itself, with factors for those who may have more. The first that stands out makes
+    the case.
     """
     by_person, cases = kind == "many-patients", dict[str, Case]()
     groups = {each.staffer.id: each.group for each in contacts} if by_person else {c.patient: "" for c in contacts}
-    for places in choices if groups else ():
+    for places, factors in choices if groups else ():
         looks, others = defaultdict[str, list[int]](list), defaultdict[str, set[str]](set)
         for at in (each for each in places if each not in without):
             person, patient = contacts[at].staffer.id, contacts[at].patient
@@ -175,8 +200,9 @@ def _outliers(
         overall = _norm(count for each in counts.values() for count in each)
         norms = {group: _norm(each) if len(each) >= PEERS_MIN else overall for group, each in counts.items()}
         for key, seen in others.items():
-            if key not in cases and len(seen) > (norm := norms[groups[key]]).most:
-                weight = 1 + 3 * log10(len(seen) / norm.most)
+            norm = norms[groups[key]]
+            if key not in cases and len(seen) > (most := norm.most * factors.get(key, 1)):
+                weight = 1 + 3 * log10(len(seen) / most)
                 cases[key] = Case(kind, weight, dict.fromkeys(looks[key], ()), len(seen), norm.usual)
     return [*cases.values()]
 
@@ -191,14 +217,16 @@ class _Chances:
         self._employees = len({each.patient for each in contacts if "colleague" in each.kinship})
         self._looks_a_day = max(Counter(each.day for each in contacts).values(), default=0)
         self._habits = Counter[tuple[str, str]]()
+        self._unlisted = Counter(each.staffer.id for each in contacts if each.is_unlisted)
+        self._unlisted_looks, self._looks = self._unlisted.total(), len(contacts)
         kinds = Counter(
-            (each.group, each.staffer.id, each.tie if at in strangers else None, each.is_night)
+            (each.group, each.staffer.id, each.tie if at in strangers else None, each.is_night, _length(each))
             for at, each in enumerate(contacts)
             if at not in without
         )
-        for (group, person, tie, is_night), count in kinds.items():
+        for (group, person, tie, is_night, length), count in kinds.items():
             habits = ["any", *["night"] * is_night, *(each.name for each in Tie if tie and each <= tie)]
-            for habit in habits:
+            for habit in (*habits, *(f"length {each}" for each in range(length + 1))):
                 self._habits[f"group {group}", habit] += count
                 self._habits[f"person {person}", habit] += count
 
@@ -210,8 +238,14 @@ class _Chances:
             chances.pop("colleague", None)
         if is_stranger:
             chances["no-treatment"] = self._of_peers(contact, contact.tie.name)
-            if contact.is_night and (night := self._of_peers(contact, "night")) < 0.5:
+            if contact.is_night and (night := self._of_peers(contact, "night")) < _NIGHT_SHIFT_SHARE:
                 chances["night"] = night
+            if (long := self._of_peers(contact, f"length {_length(contact)}")) < _RARE_SHARE:
+                chances["long"] = long
+        if contact.is_unlisted:
+            own = self._unlisted[contact.staffer.id]
+            if (unlisted := (self._unlisted_looks - own + 1) / (self._looks - own + 2)) < _RARE_SHARE:
+                chances["unlisted"] = unlisted
         weight = log10(BY_CHANCE_MAX / self._looks_a_day) - sum(map(log10, chances.values()))
         if bonus := max((_ALWAYS.get(each, 0) for each in chances), default=0):
             return max(weight, 0) + bonus, tuple(chances)
@@ -229,6 +263,11 @@ class _Chances:
             return max(1, self._employees) / self._patients
         shared = {*_traits(contact.traits)} & {*_traits(contact.staffer.traits)}
         return min((self._with_trait[each] for each in shared if each[0] == reason), default=1) / self._patients
+
+
+def _length(contact: Contact) -> int:
+    """Return a class for the number of a look's lines. Each class has twice as many as the one before."""
+    return contact.accesses.bit_length()
 
 
 def _traits(person: Traits) -> Iterator[tuple[str, Hashable]]:

@@ -11,6 +11,7 @@ from node.config import LogSource
 _QUARTER_MS = 15 * 60_000
 """The offsets of all zones are multiples of this."""
 _NIGHT = range(5)
+_DAY = timedelta(days=1)
 
 Zone = tzinfo | None
 """A time zone; None is that of this machine."""
@@ -42,8 +43,8 @@ def is_night(time_ms: int, zone: Zone) -> bool:
     return _quarter(time_ms // _QUARTER_MS, zone)[1] in _NIGHT
 
 
-def missing_days(days: Collection[date]) -> Iterator[tuple[date, date]]:
-    """Yield the first and the last day of each gap between some days."""
-    for before, after in pairwise(sorted(days)):
-        if (after - before).days > 1:
-            yield before + timedelta(days=1), after - timedelta(days=1)
+def missing_days(days: Collection[date], first: date, last: date) -> Iterator[tuple[date, date]]:
+    """Yield the first and the last day of each gap that some days leave in a period."""
+    for before, after in pairwise([first - _DAY, *sorted(days), last + _DAY]):
+        if after - before > _DAY:
+            yield before + _DAY, after - _DAY

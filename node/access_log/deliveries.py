@@ -82,21 +82,22 @@ class DeliveryStore(OfficerStore):
             ]
 
     def coverage(self, zone: Zone) -> list[SourceDays]:
-        """Return the local days of which each source has delivered lines. Mistaken deliveries do not count."""
-        days = defaultdict[str, set[date]](set)
+        """Return the local days of which each source has delivered lines. Mistaken deliveries leave gaps."""
+        days, usable = defaultdict[str, set[date]](set), defaultdict[str, set[date]](set)
         if rows := self._days():
             with self._using():
                 mistaken = self._mistaken_deliveries()
             # A day of UTC touches two local days, and its first and its last line show which of them have lines.
-            for source, _, *period in (each for each in rows if each[1] not in mistaken):
-                days[source].update(day_of(time_ms, zone) for time_ms in period)
+            for source, delivery, *period in rows:
+                days[source].update(local := [day_of(time_ms, zone) for time_ms in period])
+                usable[source].update(() if delivery in mistaken else local)
         return [
             SourceDays(
                 source=source,
                 first=min(own),
                 last=max(own),
-                missing_days=(max(own) - min(own)).days + 1 - len(own),
-                missing=[*missing_days(own)][-GAPS_SHOWN:],
+                missing_days=(max(own) - min(own)).days + 1 - len(usable[source]),
+                missing=[*missing_days(usable[source], min(own), max(own))][-GAPS_SHOWN:],
             )
             for source, own in sorted(days.items())
         ]
@@ -134,6 +135,7 @@ class DeliveryStore(OfficerStore):
                     file.executemany("INSERT INTO mistakes VALUES (?, ?, ?)", marks)
                     numbers = {mark.patient: key[0] for key, mark in marks.items()}
                     self._insert([*marks.values()], numbers, mistake.now_ms)
+                    self.removals += 1
                 marked, own, after = marked + len(marks), own + own_here, (rows[-1][0], rows[-1][2], rows[-1][1])
         return MarkCount(marked, own)
 

@@ -19,7 +19,17 @@ from caretrace.protocol.receipt import Proven
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from node.access_log.cases import Case, Contact, Service, Tie, find_cases
 from node.access_log.days import Zone, day_of, is_night
-from node.access_log.lines import LIST, OFFICES_SOURCE, OWN_SOURCE, PROGRAM, Line, LogMismatchError, check_log, line_id
+from node.access_log.lines import (
+    LIST,
+    OFFICES_SOURCE,
+    OWN_SOURCE,
+    PROGRAM,
+    Line,
+    LogMismatchError,
+    check_log,
+    is_of_source,
+    line_id,
+)
 from node.access_log.officer_rules import (
     POINTS,
     Account,
@@ -40,7 +50,7 @@ from node.access_log.officer_rules import (
 from node.access_log.seals import OwnLog
 from node.access_log.store import NOTES, REVIEWS, AccessRow, EncounterState, StoredLine, Visit, fold_visits
 from node.contracts.entries import MEMBER_KEYS, PEOPLE, RECORDS, Practitioner
-from node.fhir.people import Demographics, distance, plain_words
+from node.fhir.people import Demographics, distance, number_to_show, plain_words
 from node.member.custodian import Custodian
 from node.people.patient_names import PatientNames
 from node.people.staff import Staff
@@ -76,6 +86,7 @@ class Patient(NamedTuple):
             id=next(iter(self.ids), None),
             did=did,
             numbers=numbers,
+            number=number_to_show(numbers).rpartition("|")[2] if numbers else None,
             name=self.person.name or None,
             birth_date=self.person.birth_date or None,
             address=self.person.address or None,
@@ -155,6 +166,16 @@ class Inquiry:
         self._names = names
         self._staff = staff
         self._ledger = ledger
+
+    @property
+    def additions(self) -> int:
+        """A number that changes when lines, rows of tables or names arrive."""
+        return self._log.additions + self._names.additions
+
+    @property
+    def removals(self) -> int:
+        """A number that changes when a patient is forgotten, or a line is marked or deleted."""
+        return self._log.removals + self._names.removals
 
     def patient(self, patient: str) -> Patient:
         """Return who has a DID or a hospital number."""
@@ -390,6 +411,8 @@ class _Comparison:
                 kinship=(*kinship, "team") if is_team else kinship,
                 day=day_of(visit.first_ms, self._zone),
                 is_night=is_night(visit.first_ms, self._zone),
+                accesses=visit.count,
+                is_unlisted=not staffer.is_listed and is_of_source(visit.account.source),
             )
             yield Look(number, patient, shown, visit, contact, reasons)
 

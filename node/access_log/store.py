@@ -151,7 +151,13 @@ class LineStore:
     """The lines of one member. A patient's id is a DID or a hospital number. Several threads may use it.
 
     All methods raise ``LogError`` if the files cannot be used.
+
+    Attributes:
+        additions, removals: count the changes since the start, for those who keep results in memory. The node's own
+            lines and those of its offices do not count.
     """
+
+    additions = removals = 0
 
     def __init__(self, folder: Path, custodian: Custodian, store: Store) -> None:
         """Use a folder, and the custody store for the patients' ids and secrets. Nothing is read or created yet."""
@@ -210,6 +216,7 @@ class LineStore:
                 for source in {each.line.source for each in new if is_delivery}:
                     oldest = min(each.line.time_ms for each in new if each.line.source == source)
                     file.execute(_NOTE_DELIVERY, (source, oldest, now_ms))
+            self.additions += any(is_of_source(each.line.source) for each in new)
         return are_new
 
     def _confirm(self, twins: Sequence[_Twin]) -> None:
@@ -451,6 +458,7 @@ class LineStore:
         if not self._has_patients():
             return 0
         with self._using():
+            self.removals += 1
             count = self._patients.forget(patients)
             # Until the migration has ended, the file's journal may have the id.
             self._files.people.execute("PRAGMA wal_checkpoint(TRUNCATE)")
@@ -496,6 +504,7 @@ class LineStore:
                 with self._files.people:
                     self._keep_note("expired", max([self._note("expired", -1), *seals]))
                 self._files.delete(month)
+                self.removals += 1
         return old
 
 
@@ -684,6 +693,7 @@ class OfficerStore(LineStore):
                 )
                 for each in tables.encounters
             ]
+            self.additions += 1
             with self._files.people as file:
                 if tables.replace == "staff":
                     file.execute("DELETE FROM employees")

@@ -56,6 +56,7 @@ from caretrace.answers.officer import (
 )
 from caretrace.keys.did import is_did
 from caretrace.protocol.receipt import verify_receipt
+from node.access_log.case_lists import CaseLists
 from node.access_log.days import day_of, zone_name, zone_of
 from node.access_log.deliveries import Mistake, StoredDelivery
 from node.access_log.intake import clean
@@ -93,7 +94,7 @@ from node.access_log.officer_rules import (
 from node.access_log.seals import NamePolicy
 from node.access_log.store import END_MS, Complaint, Visit
 from node.api.office_looks import OfficeHolder
-from node.api.own_log import PAGE_LINES, Before, Limit, Looks, Member, Short, Start, Whose
+from node.api.own_log import PAGE_LINES, AccessHistoryRoutes, Before, Limit, Member, Short, Start, Whose
 from node.api.replies import ProblemError, read_body
 from node.api.routes import (
     JSON,
@@ -157,10 +158,14 @@ class PeriodQuestion(OfficerQuestion):
 
 
 class CasesQuestion(PeriodQuestion):
-    """A period, how many cases to show, and how many looks of each. With a ``case``, only that one is shown."""
+    """A period, how many cases to show, and how many looks of each. With a ``case``, only that one is shown.
+
+    With a ``list_id`` instead of a period, the answer has that list with its newest verdicts, and comes at once.
+    """
 
     looks: Annotated[int, msgspec.Meta(ge=1, le=LISTED_MAX)] = 20
     case: Text = ""
+    list_id: Text = ""
 
 
 class AccountsQuestion(PeriodQuestion, kw_only=True):
@@ -208,13 +213,17 @@ class OfficerRoutes:
         member, self._zone = services.custodian.member, zone_of(self._zone_name)
         self._inquiry = Inquiry(member, self._log, self._names, services.staff, services.ledger, self._zone)
         self._reviews = Reviews(self._log, services.custodian, services.ledger, services.wall_ms)
+        self._case_lists = CaseLists(self._inquiry, services.wall_ms)
 
     @cached_property
-    def _looks(self) -> dict[bool, Looks]:
+    def _looks(self) -> dict[bool, AccessHistoryRoutes]:
         """The one list as patients see it (true), and with the names of all staff."""
         services, with_names = self._services, copy.copy(self._services.patient_logs)
         with_names.policy = NamePolicy()
-        return {True: Looks(services), False: Looks(dataclasses.replace(services, patient_logs=with_names))}
+        return {
+            True: AccessHistoryRoutes(services),
+            False: AccessHistoryRoutes(dataclasses.replace(services, patient_logs=with_names)),
+        }
 
     async def _answer(self, request: Request, form: type[A], work: Callable[[A, Officer], R]) -> R:
         asked = await read_body(request, form)
@@ -412,8 +421,14 @@ class OfficerRoutes:
         return await self._answer(request, CasesQuestion, self._cases)
 
     def _cases(self, asked: CasesQuestion, officer: Officer) -> OfficerCases:
-        (scope, judged), tally = self._to_review(asked), Tally()
-        cases, services = self._inquiry.cases(scope, tally)
+        scope, judged = self._to_review(asked)
+        if asked.list_id:
+            made = self._case_lists.seen(self._seen_list(officer, asked.list_id)[2])
+        else:
+            # A period such as "the last 7 days" moves with the clock.
+            closed = sum(bool(each.review and each.review.scope.is_pending) for each in self._reviews.all())
+            made = self._case_lists.current((asked.from_ms, asked.until_ms, scope.seal, closed), scope)
+        scope, cases, services, tally = made.scope, made.cases, made.services, made.tally
         still_open = [each for each in cases if any(look.id not in judged for look in each.looks)]
         shown = [*{each.id: each for each in (*still_open, *cases)}.values()]
         if asked.case and not (shown := [each for each in shown if each.id == asked.case.strip().lower()]):
@@ -421,7 +436,7 @@ class OfficerRoutes:
         listed = sum(len(each.looks) for each in cases)
         return OfficerCases(
             list_id=self._reviews.note("cases", Note(officer, scope=scope, listed=listed, gaps=tally.gaps)),
-            scope=_show_scope(scope),
+            scope=msgspec.structs.replace(_show_scope(scope), listed=show_time_ms(made.time_ms)),
             zone=self._zone_name or None,
             visits=tally.visits,
             explained=tally.explained,
@@ -496,18 +511,23 @@ class OfficerRoutes:
         """Sign a review of a list of unusual accesses that the sender has seen: ``list_id``, or else their newest."""
         return await self._answer(request, NewReview, self._review)
 
-    def _review(self, asked: NewReview, officer: Officer) -> SignedReview:
-        name = officer.name if officer.logged_in else _required(asked.by, "by")
-        seen = self._reviews.find_list(officer, asked.list_id)
+    def _seen_list(self, officer: Officer, list_id: str) -> tuple[Line, Note, Scope]:
+        seen = self._reviews.find_list(officer, list_id)
         if seen is None or seen[1].scope is None:
+            detail = f"{officer.name} has not seen such a list"
             hint = "list the unusual accesses first, under the same name (--by), or give the list's id (--list)"
-            raise ProblemError(404, "review.no_list", f"{name} has not seen such a list", field="list_id", hint=hint)
+            raise ProblemError(404, "review.no_list", detail, field="list_id", hint=hint)
+        return *seen, seen[1].scope
+
+    def _review(self, asked: NewReview, officer: Officer) -> SignedReview:
+        if not officer.logged_in:
+            _required(asked.by, "by")
+        line, note, scope = self._seen_list(officer, asked.list_id)
         judged = {each.look.strip().lower(): each for each in asked.findings}
         if len(judged) < len(asked.findings):
             raise ProblemError(400, "review.twice", "one look has two verdicts", field="findings")
         if not all(clean(each.reason) for each in asked.findings):
             raise ProblemError(400, "review.no_reason", "each verdict needs a reason", field="findings")
-        (line, note), scope = seen, seen[1].scope
         looks, cases = self._listed(
             line.act, scope, lambda look: look.id in judged or officer.has(look.visit.account), judged
         )
@@ -528,10 +548,10 @@ class OfficerRoutes:
     def _listed(
         self, act: str, scope: Scope, is_wanted: Callable[[Look], bool], names: Collection[str]
     ) -> tuple[dict[str, Look], dict[str, OpenCase]]:
-        """Make a list again. Return its wanted looks, and the cases with some names, whose looks are wanted too."""
+        """Return the wanted looks of a list, and the cases with some names, whose looks are wanted too."""
         if act == "unusual":
             return {each.id: each for each in self._inquiry.unusual(scope, Tally()) if is_wanted(each)}, {}
-        cases = {each.id: each for each in self._inquiry.cases(scope, Tally())[0]}
+        cases = {each.id: each for each in self._case_lists.seen(scope).cases}
         looks = (look for name, case in cases.items() for look in case.looks if name in names or is_wanted(look))
         return {each.id: each for each in looks}, {name: each for name, each in cases.items() if name in names}
 

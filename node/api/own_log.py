@@ -431,7 +431,7 @@ class _Part(NamedTuple):
     has_more: bool = False
 
 
-class Looks:
+class AccessHistoryRoutes:
     """The routes of the one list. They only read."""
 
     def __init__(self, services: Services) -> None:

@@ -1,15 +1,19 @@
 """The privacy officer gets a few cases that say why, with the planted ones at the top, and judges each at once."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, date, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any
 
+import httpx
 import pytest
 
-from tests.cli.test_logs_of_other_systems import SETTINGS
+from node.access_log.officer import Inquiry
+from tests.cli.test_logs_of_other_systems import HEADER, SETTINGS
 from tests.cli.test_officer import ask, text_of
+from tests.support.city_hospital import CityHospital
 from tests.support.invented_hospital import SERVICES, Habits, Hospital
 from tests.support.operated_nodes import Operated, operated
 
@@ -17,9 +21,9 @@ SMALL = Habits(lines=5000, wards=6, ward_staff=10, service_staff=6, consults=0.0
 
 
 @contextmanager
-def imported(folder: Path, habits: Habits, seed: int) -> Iterator[tuple[Operated, Hospital]]:
+def imported(folder: Path, invent: Callable[[date], Hospital]) -> Iterator[tuple[Operated, Hospital]]:
     with operated(folder, version=3, names=("north",), settings=SETTINGS) as network:
-        hospital = Hospital(habits, datetime.fromtimestamp(network.chain.time_s, UTC).date() - timedelta(days=1), seed)
+        hospital = invent(datetime.fromtimestamp(network.chain.time_s, UTC).date() - timedelta(days=1))
         hospital.write(folder)
         for kind in ("staff", "patients", "encounters"):
             ask(network, "import", kind, str(folder / f"{kind}.csv"))
@@ -33,7 +37,7 @@ def cases_of(network: Operated) -> dict[str, Any]:
 
 @pytest.fixture(scope="module")
 def small(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Operated, Hospital]]:
-    with imported(tmp_path_factory.mktemp("cases"), SMALL, seed=1) as running:
+    with imported(tmp_path_factory.mktemp("cases"), partial(Hospital, SMALL, seed=1)) as running:
         yield running
 
 
@@ -74,6 +78,32 @@ def test_one_verdict_covers_all_looks_of_a_case_and_leaves_the_others_open(small
     assert (signed["scope"]["is_pending"], ask(network, "reviews")["is_intact"]) == (False, True)
 
 
+def test_the_log_is_read_again_only_for_new_lines_and_never_shows_a_forgotten_patient(
+    small: tuple[Operated, Hospital], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    network, hospital = small
+    before, readings, read = cases_of(network), [], Inquiry.cases
+    monkeypatch.setattr(Inquiry, "cases", lambda *arguments: readings.append(1) or read(*arguments))
+    case = next(each for each in before["cases"] if each["reasons"] == ["street", "no-treatment"])
+    patient = case["looks"][0]["patient"]
+
+    def seen_list() -> str:
+        asked = {"list_id": before["list_id"], "by": "Ruth"}
+        with httpx.Client(transport=httpx.HTTPTransport(uds=str(network.folder / "north/run/node.sock"))) as node:
+            return node.post("http://node/v1/officer/cases", json=asked).raise_for_status().text
+
+    ask(network, "review", "--unclear", case["case"], "to be asked", "--keep-open", "--by", "Ruth")
+    assert (cases_of(network)["open"], readings) == (before["open"] - 1, [])
+
+    (late := network.folder / "late.csv").write_text(f"{HEADER}{hospital.rows[0][0]},1,u1,Late,Chart\n")
+    network.ask("audit", "import", str(late), "--node", "north")
+    assert (patient["name"] in seen_list(), readings) == (True, [])
+    assert (cases_of(network)["visits"], readings) == (before["visits"] + 1, [1])
+
+    network.nodes["north"].patient_search.names.forget([patient["id"]])
+    assert patient["name"] not in seen_list()
+
+
 def test_nobody_judges_a_case_with_a_look_of_their_own(small: tuple[Operated, Hospital]) -> None:
     network, _ = small
     case = cases_of(network)["cases"][0]
@@ -98,8 +128,19 @@ def test_nobody_judges_a_case_with_a_look_of_their_own(small: tuple[Operated, Ho
 def test_the_planted_cases_are_among_the_first_30_in_hospitals_of_other_habits(
     tmp_path: Path, habits: Habits, dice: int
 ) -> None:
-    with imported(tmp_path, habits, dice) as (network, hospital):
+    with imported(tmp_path, partial(Hospital, habits, seed=dice)) as (network, hospital):
         found = cases_of(network)
 
     assert None not in hospital.ranks(found["cases"][:30]).values()
     assert found["total"] <= 60
+
+
+@pytest.mark.long
+def test_other_kinds_of_cases_are_among_the_first_30_in_a_hospital_with_shifts_and_clinics(tmp_path: Path) -> None:
+    with imported(tmp_path, partial(CityHospital, 20_000, seed=1)) as (network, hospital):
+        found = cases_of(network)
+
+    ranks = hospital.ranks(found["cases"][:30])
+    assert [name for name, rank in ranks.items() if rank is None] == []
+    assert "long" in found["cases"][ranks["one stranger, read all day"] - 1]["reasons"]
+    assert found["cases"][ranks["account of somebody who has left"] - 1]["reasons"] == ["unlisted"]

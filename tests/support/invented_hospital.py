@@ -46,6 +46,7 @@ class Hospital:
         self.staff = {f"u{at}": [*self._person(), each] for at, each in enumerate(departments)}
         self.patients = {str(5_000_000 + at): self._person() for at in range(habits.patients or habits.lines // 25)}
         self.ward_of = {each: dice.choice(wards) for each in self.patients}
+        self.encounters = [[number, day - timedelta(days=3), "", ward] for number, ward in self.ward_of.items()]
         self.rows = list[list[str]]()
         self.planted = dict[str, set[tuple[str, str]]]()
         self._work(habits)
@@ -107,14 +108,10 @@ class Hospital:
 
     def write(self, folder: Path) -> None:
         """Write staff.csv, patients.csv, encounters.csv and log.csv."""
-        admitted = self._day - timedelta(days=3)
         tables = {
             "staff": [["Login", *PERSON, "Department"], *([who, *each] for who, each in self.staff.items())],
             "patients": [["MRN", *PERSON], *([number, *each] for number, each in self.patients.items())],
-            "encounters": [
-                ["MRN", "Admitted", "Discharged", "Department"],
-                *([number, admitted, "", ward] for number, ward in self.ward_of.items()),
-            ],
+            "encounters": [["MRN", "Admitted", "Discharged", "Department"], *self.encounters],
             "log": [["ACCESS_TIME", "PAT_MRN_ID", "SYSTEM_LOGIN", "USER_NAME", "METRIC_NAME"], *sorted(self.rows)],
         }
         for name, rows in tables.items():
