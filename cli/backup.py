@@ -21,7 +21,7 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase, passphrase
 from cli.passphrases import Passphrases
 from cli.progress import Progress
 from cli.session import home_of
-from cli.times import SINCE
+from cli.times import AGO
 from node.backup.archive import create_key, load_key, parse_recipient
 from node.backup.backups import CreatedBackup, open_records
 from node.backup.backups import adopt as adopt_set
@@ -77,7 +77,7 @@ def key(file: Path, show: bool, passphrases: Passphrases, no_passphrase: bool) -
     required=True,
     help="Public part of the key that opens the backup: see backup key.",
 )
-@click.option("--keep", "oldest_s", type=SINCE, default="28d", show_default=True, help="Remove older backups.")
+@click.option("--keep", "oldest_s", type=AGO, default="28d", show_default=True, help="Remove older backups.")
 @click.option("--make-room", is_flag=True, help="If the disk is full, remove the oldest backups, but never the newest.")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 def create(folder: Path, recipients: tuple[str, ...], oldest_s: int, make_room: bool, home: Path | None) -> Answer:

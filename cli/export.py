@@ -53,7 +53,7 @@ from caretrace.protocol.transaction import sign_body, transaction_id
 from cli.command import Answer, Verb
 from cli.layout import facts, printable, table
 from cli.options import FOLDER, signing
-from cli.own_log import Looks, answer_list, fetch_repeats, list_records_as
+from cli.own_log import AccessHistory, answer_list, fetch_repeats, list_records_as
 from cli.progress import Progress
 from cli.sealed_research import is_sealing, research_of
 from cli.trail_forms import FIELDS, as_csv, as_spreadsheet
@@ -200,7 +200,7 @@ class ExportedFile:
         Raises:
             CareTraceError: the node cannot show the list.
         """
-        looks, failure = Looks(self._session, self._patient, signer=self._key, may_prompt=True), None
+        looks, failure = AccessHistory(self._session, self._patient, signer=self._key, may_prompt=True), None
         found = looks.fetch({}, lines)
         try:
             looks.check(found, {})

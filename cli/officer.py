@@ -13,15 +13,14 @@ from caretrace.client.session import Session
 from caretrace.client.trail import between
 from cli.command import Answer, Noun
 from cli.layout import facts, table
+from cli.local_time import Zone, hospital_zone, local_time, with_local_times
 from cli.options import concerned, reading, user_name, with_options
-from cli.own_log import answer_list, delivered_days, fetch_list, local_time
-from cli.times import SINCE, UP_TO, DayBound
+from cli.own_log import answer_list, delivered_days, fetch_list
+from cli.times import SINCE, UP_TO
 from cli.trail_forms import as_csv, as_spreadsheet, settle
-from node.access_log.days import Zone, zone_of
-from node.access_log.intake import SOURCES
 from node.access_log.lines import with_marks
 from node.access_log.officer_rules import LISTED_MAX, OFFICER, Verdict
-from node.fhir.people import plain_words
+from node.fhir.people import number_to_show, plain_words
 
 _GAPS = {
     "no-staff": "address, colleague, oneself: no table of staff was imported",
@@ -49,6 +48,8 @@ _REASONS = {
     "colleague": "colleague",
     "no-treatment": "no treatment, unlike their peers' looks",
     "night": "at night, unlike their peers",
+    "long": "far more accesses than in their peers' looks",
+    "unlisted": "not in the table of staff",
 }
 _ZONE = "caretrace.officer.zone"
 _VISIT = ("DAY", "WHO", "PATIENT", "ACCESSES", "DATA")
@@ -100,13 +101,6 @@ def officer() -> None:
     """For privacy officers: cases, complaints, reviews, breaches. The node notes each look."""
 
 
-def _in_zone(session: Session, *times_s: int | None) -> list[int | None]:
-    """Learn the hospital's zone for this command, and move whole days into it."""
-    if _ZONE not in (meta := click.get_current_context().meta):
-        meta[_ZONE] = zone_of(session.node.get(SOURCES, Json).get("zone", ""))
-    return [each.in_zone(_zone()) if isinstance(each, DayBound) else each for each in times_s]
-
-
 def _zone() -> Zone:
     zone: Zone = click.get_current_context().meta[_ZONE]
     return zone
@@ -115,7 +109,7 @@ def _zone() -> Zone:
 def _ask(
     session: Session, name: str, by: str, from_s: int | None = None, until_s: int | None = None, **more: Any
 ) -> Json:
-    from_s, until_s = _in_zone(session, from_s, until_s)
+    click.get_current_context().meta[_ZONE] = hospital_zone(session)
     period = {"from_ms": from_s and from_s * 1000, "until_ms": until_s and until_s * 1000 + 1000}
     given = {key: value for key, value in period.items() if value is not None}
     return session.node.post(f"{OFFICER}/{name}", given | more | {"by": by or user_name()}, Json)
@@ -212,9 +206,8 @@ def patient(session: Session, words: Sequence[str], form: str, by: str, **flags:
         "for_patient": flags["for_patient"],
         "by": by or user_name(),
     }
-    query = between(*_in_zone(session, flags["from_s"], flags["until_s"]))
+    query = between(flags["from_s"], flags["until_s"])
     whole, line = fetch_list(session, f"{OFFICER}/looks", query | whose), "".join(flags["line"].lower().split())
-    whole.zone = _zone()
     whole.entries = [
         each for each in with_marks(whole.entries) if (each.get("line") or each["transaction"]).startswith(line)
     ]
@@ -258,7 +251,7 @@ def _name(account: Json) -> str:
 
 
 def _patient(patient: Json) -> str:
-    number = patient["numbers"][0].rpartition("|")[2] if patient["numbers"] else patient["did"]
+    number = number_to_show(patient["numbers"]).rpartition("|")[2] if patient["numbers"] else patient["did"]
     return ", ".join(filter(None, (patient["name"], number))) or "a forgotten patient"
 
 
@@ -300,10 +293,11 @@ def _in_form(
 ) -> Answer:
     """Answer with ``parts`` for people, or with the rows as a table for programs or spreadsheets."""
     settle(form)
+    flat = with_local_times(map(_flat, rows), _zone())
     if form == "csv":
-        return Answer(fields, as_csv(map(_flat, rows), first), note)
+        return Answer(fields, as_csv(flat, first), note)
     if form == "excel":
-        return Answer(fields, note=note, data=as_spreadsheet(map(_flat, rows), first))
+        return Answer(fields, note=note, data=as_spreadsheet(flat, first))
     return Answer(fields, "\n\n".join(filter(None, (*parts, note))))
 
 

@@ -18,6 +18,7 @@ from caretrace.keys.did import is_did
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Verb
 from cli.layout import facts, printable, table
+from cli.local_time import hospital_zone, local_time
 from cli.options import reading, user_name
 from cli.progress import Progress
 from node.access_log.intake import FORGET
@@ -162,8 +163,8 @@ def _forget_with_log(session: Session, wish: dict[str, str], *, is_confirmed: bo
 
 @click.command("searches", cls=Verb, example="caretrace patient searches --number 4712 --node north")
 @click.option("--number", help="Only searches that showed the patient with this number.")
-@click.option("--from", "first", type=_DAY, metavar="DAY", help="The first day, in UTC.  [30 days before the last]")
-@click.option("--to", "last", type=_DAY, metavar="DAY", help="The last day, in UTC.  [today]")
+@click.option("--from", "first", type=_DAY, metavar="DAY", help="The hospital's first day.  [30 days before the last]")
+@click.option("--to", "last", type=_DAY, metavar="DAY", help="The hospital's last day.  [today]")
 @reading
 def searches(session: Session, number: str | None, first: datetime | None, last: datetime | None) -> Answer:
     """List who has searched for which patients, the newest first. Other hospitals' searches here are included."""
@@ -171,7 +172,7 @@ def searches(session: Session, number: str | None, first: datetime | None, last:
     found = session.node.get(f"{_NAMES}/searches", _Searches, number=number, **days)
     rows = [
         [
-            each["time"],
+            local_time(each["time"], hospital_zone(session)),
             each.get("actor_name") or each["actor"],
             each["member"],
             ", ".join(filter(None, (each[key] for key in ("number", "name", "birth_date", "patient"))))

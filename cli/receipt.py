@@ -100,9 +100,9 @@ def line_proof(session: Session, who: str, line: str, out: Path | None) -> Answe
     the patient's hospital number, and no other line.
     """
     # Imported late: no other kind of receipt needs the access log.
-    from cli.own_log import Looks
+    from cli.own_log import AccessHistory
 
-    looks = Looks(session, find_did(session, who), may_prompt=True)
+    looks = AccessHistory(session, find_did(session, who), may_prompt=True)
     entries = looks.fetch({}, (), with_linked=False).entries
     found = {(each["member"], each["line"]) for each in entries if each["line"].startswith(line)}
     if len(found) != 1:

@@ -3,11 +3,15 @@
 import re
 import time
 from calendar import monthrange
-from datetime import UTC, date, datetime, timedelta, tzinfo
+from contextlib import suppress
+from datetime import UTC, date, datetime
+from functools import partial
 
 import click
 
 from caretrace.protocol.gs1 import Gs1Error, calendar_date, days_meant
+from cli.local_time import Zone, hospital_zone
+from cli.options import AtNode
 
 _DURATION = re.compile(r"\A(\d{1,6})([smhdwy])\Z", re.ASCII)
 _MONTH = re.compile(r"\A(\d{4})-(\d{2})(?:-00)?\Z", re.ASCII)
@@ -18,16 +22,16 @@ _MONTH_FIRST = re.compile(r"\A(\d{1,2})[./](\d{4})\Z", re.ASCII)
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 24 * 3600, "w": 7 * 24 * 3600, "y": 365 * 24 * 3600}
 
 
-def _days(text: str, year_max: int = 2099) -> tuple[date, date] | None:
+def _days(text: str, year_max: int = 2099, zone: Zone = None) -> tuple[date, date] | None:
     """Return the first and the last day of a day, a month or a year; None if the text is another kind of time.
 
-    A year of two digits is the latest one up to ``year_max``.
+    A year of two digits is the latest one up to ``year_max``. "today" is that of ``zone``.
 
     Raises:
         ValueError: there is no such day, or the text has several meanings.
     """
     if text.lower() == "today":
-        today = datetime.now().astimezone().date()
+        today = datetime.now(UTC).astimezone(zone).date()
         return today, today
     if _YEAR.match(text):
         return date(int(text), 1, 1), date(int(text), 12, 31)
@@ -52,24 +56,38 @@ def _days(text: str, year_max: int = 2099) -> tuple[date, date] | None:
     return day, day
 
 
-class DayBound(int):
-    """The first or the last second of a day of UTC. The day was typed for a search, without a zone."""
+def _seconds(text: str, zone: Zone, *, is_end: bool, direction: int = 1) -> int:
+    """Read a time. A day, a month or a year is one in ``zone``, and means its last second with ``is_end``.
 
-    def in_zone(self, zone: tzinfo | None) -> int:
-        """Return that second of the same day in a zone; None is that of this machine."""
-        return max(0, int(datetime.fromtimestamp(self, UTC).replace(tzinfo=zone).timestamp()))
+    Raises:
+        ValueError: it is not a time, or before 1970.
+    """
+    if match := _DURATION.match(text):
+        return max(0, int(time.time()) + direction * int(match[1]) * _SECONDS[match[2]])
+    try:
+        days = _days(text, zone=None if direction > 0 else zone)
+    except ValueError as error:
+        raise ValueError(f"{error}: write it as 2026-11-03") from None
+    text = str(days[is_end]) if days else text
+    with suppress(ValueError, OverflowError):
+        moment = datetime.fromisoformat(text)
+        if moment.tzinfo and moment.timestamp() >= 0:
+            return int(moment.timestamp())
+        # A time of day needs a time zone.
+        if not moment.tzinfo and len(text) == len("2026-11-03") and moment.year >= 1970:
+            # Where clocks go back at midnight, the day ends with the later 23:59:59.
+            moment = moment.replace(hour=23, minute=59, second=59, fold=1) if is_end else moment
+            return max(0, int(moment.replace(tzinfo=zone if moment.year < 9999 else UTC).timestamp()))
+    raise ValueError(f"{text!r} is not a time: 90d, 48h, 30m, 2026-11-03 or 2026-11-03T10:00:00Z")
 
 
 class Moment(click.ParamType[int]):
-    """A point in time, in seconds since 1970; a duration counts from now."""
+    """A point in time, in seconds since 1970. A duration counts from now, and a day is one of UTC."""
 
     name = "TIME"
 
     def __init__(self, *, is_end: bool = False, is_past: bool = False) -> None:
-        """Read the start of a period, or its last second with ``is_end``: then a day includes its end.
-
-        With ``is_past`` a duration counts back, because in a search ``7d`` means the last seven days.
-        """
+        """Read the start of a period, or its last second with ``is_end``. With ``is_past`` a duration counts back."""
         self._is_end = is_end
         self._direction = -1 if is_past else 1
 
@@ -81,25 +99,37 @@ class Moment(click.ParamType[int]):
         """
         if isinstance(value, int):
             return value
-        value = value.strip()
-        if match := _DURATION.match(value):
-            return max(0, int(time.time()) + self._direction * int(match[1]) * _SECONDS[match[2]])
         try:
-            if days := _days(value):
-                value = str(days[1 if self._is_end else 0])
+            return _seconds(value.strip(), UTC, is_end=self._is_end, direction=self._direction)
         except ValueError as error:
-            self.fail(f"{error}: write it as 2026-11-03", param, ctx)
+            self.fail(str(error), param, ctx)
+
+
+class SearchBound(click.ParamType[AtNode]):
+    """Where a search begins or ends. ``7d`` is a week ago, and a day is one of the node's hospital.
+
+    A command with a session gets it in seconds since 1970.
+    """
+
+    name = "TIME"
+
+    def __init__(self, *, is_end: bool = False) -> None:
+        """Read the start of a period, or its last second with ``is_end``."""
+        self._read = partial(_seconds, is_end=is_end, direction=-1)
+
+    def convert(self, value: str | AtNode, param: click.Parameter | None, ctx: click.Context | None) -> AtNode:
+        """Check a time. The node is asked for its zone only afterwards.
+
+        Raises:
+            BadParameter: it is not a time, or before 1970.
+        """
+        if isinstance(value, AtNode):
+            return value
         try:
-            moment = datetime.fromisoformat(value)
-            # A day without a time is in UTC; a time of day needs a time zone.
-            if is_day := moment.tzinfo is None and len(value) == len("2026-11-03"):
-                moment = moment.replace(tzinfo=UTC) + timedelta(seconds=24 * 3600 - 1 if self._is_end else 0)
-            seconds = int(moment.timestamp()) if moment.tzinfo else -1
-        except (ValueError, OverflowError):
-            seconds, is_day = -1, False
-        if seconds < 0:
-            self.fail(f"{value!r} is not a time: 90d, 48h, 30m, 2026-11-03 or 2026-11-03T10:00:00Z", param, ctx)
-        return DayBound(seconds) if is_day and self._direction < 0 else seconds
+            self._read(text := value.strip(), UTC)
+        except ValueError as error:
+            self.fail(str(error), param, ctx)
+        return AtNode(lambda session: self._read(text, hospital_zone(session)))
 
 
 class Expiry(Moment):
@@ -201,5 +231,6 @@ MOMENT = Moment()
 END = Moment(is_end=True)
 EXPIRY = Expiry()
 PRINTED_EXPIRY = PrintedExpiry()
-SINCE = Moment(is_past=True)
-UP_TO = Moment(is_end=True, is_past=True)
+AGO = Moment(is_past=True)
+SINCE = SearchBound()
+UP_TO = SearchBound(is_end=True)

@@ -28,10 +28,11 @@ from caretrace.protocol.study import EXPORT_ACTION, name_export
 from caretrace.protocol.transaction import METHODS
 from cli.command import Answer, Noun
 from cli.layout import short, table, to_the_second
+from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zone_title
 from cli.lookup import actor
 from cli.options import any_case, concerned, reading
-from cli.own_log import Looks, answer_list, show_list, show_repeats
-from cli.times import SINCE, UP_TO, DayBound
+from cli.own_log import AccessHistory, answer_list, show_list, show_repeats
+from cli.times import SINCE, UP_TO
 from cli.trail_forms import (
     NAMED,
     OF_FINDINGS,
@@ -41,7 +42,6 @@ from cli.trail_forms import (
     as_spreadsheet,
     form,
     period,
-    period_in_seconds,
     settle,
     trail_answer,
 )
@@ -115,7 +115,7 @@ def audit() -> None:
     "caretrace audit patient pia --looks --unfold --node north\ncaretrace audit patient pia --format csv",
 )
 @click.argument("who", metavar="PATIENT")
-@period_in_seconds
+@period
 @form
 @_without
 @click.option("--looks", is_flag=True, help="Show only who looked: through CareTrace, and in hospitals' own systems.")
@@ -129,8 +129,6 @@ def patient(session: Session, who: str, form: str, without: frozenset[str], **fl
 
     The second list has one row for each person and day. It covers linked DIDs, and the logs of the hospitals that have
     records of the patient. Other hospitals answer only if the wallet has the key of the patient, or of who asks.
-    Its days are those of this machine's time zone. With --looks, so are the days of --from and --until, except for CSV
-    and Excel, whose times are in UTC.
 
     Without --prove, you rely on the node. With it, the exit code is 6 if a line differs from the ledger or from its
     seal, or if it cannot be proved that no line of the trail is missing. That proof needs protocol version 3, and
@@ -141,13 +139,10 @@ def patient(session: Session, who: str, form: str, without: frozenset[str], **fl
         raise usage_error(f"{other} cannot be combined with --repeats", "run the command once with each")
     if flags["looks"] and (form == "fhir" or without):
         raise usage_error("--looks has no FHIR form, and no --without", "--format table, json, csv or excel")
-    bounds = [flags.pop("from_s"), flags.pop("until_s")]
-    if flags["looks"] and form in ("table", "json"):
-        bounds = [each.in_zone(None) if isinstance(each, DayBound) else each for each in bounds]
-    query, did = between(*bounds), find_did(session, who)
+    query, did = between(flags.pop("from_s"), flags.pop("until_s")), find_did(session, who)
     if flags["repeats"]:
         return show_repeats(session, did, query, form)
-    looks = Looks(session, did, may_prompt=flags["looks"])
+    looks = AccessHistory(session, did, may_prompt=flags["looks"])
     if flags["looks"] and not flags["prove"]:
         return answer_list(session, looks.fetch(query), form, is_unfolded=flags["unfold"])
     if flags["prove"]:
@@ -178,7 +173,7 @@ def _with_successions(session: Session, shown: Answer, did: str) -> Answer:
 
 
 def _with_looks(
-    session: Session, shown: Answer, looks: Looks, query: Query, form: str, flags: dict[str, bool]
+    session: Session, shown: Answer, looks: AccessHistory, query: Query, form: str, flags: dict[str, bool]
 ) -> Answer:
     """Add the one list to the answer about a trail. With ``--looks`` it replaces the trail's lines."""
     try:
@@ -206,10 +201,10 @@ def _with_looks(
 @_without
 @reading
 @concerned
-def record(session: Session, record_id: str, query: Query, form: str, without: frozenset[str]) -> Answer:
+def record(session: Session, record_id: str, form: str, without: frozenset[str], **bounds: int | None) -> Answer:
     """Show what happened to one record, oldest first."""
     path = f"/v1/audit/records/{quote(find_id(session, IdKind.RECORD, record_id))}"
-    return _trail_answer(session, path, query, form, without, OF_PATIENT)
+    return _trail_answer(session, path, between(**bounds), form, without, OF_PATIENT)
 
 
 @audit.command(
@@ -223,10 +218,10 @@ def record(session: Session, record_id: str, query: Query, form: str, without: f
 @_without
 @reading
 @concerned
-def practitioner(session: Session, who: str, query: Query, form: str, without: frozenset[str]) -> Answer:
+def practitioner(session: Session, who: str, form: str, without: frozenset[str], **bounds: int | None) -> Answer:
     """Show what a practitioner requested, read and was refused, oldest first."""
     path = f"/v1/audit/practitioners/{quote(find_did(session, who))}"
-    return _trail_answer(session, path, query, form, without, OF_PRACTITIONER)
+    return _trail_answer(session, path, between(**bounds), form, without, OF_PRACTITIONER)
 
 
 def _trail_answer(
@@ -255,7 +250,7 @@ def _trail_answer(
 @form
 @reading
 @concerned
-def audit_member(session: Session, name: str | None, query: Query, form: str) -> Answer:
+def audit_member(session: Session, name: str | None, form: str, **bounds: int | None) -> Answer:
     """Show a member's privacy officer what needs attention.
 
     First all open emergencies: those that this member has to review (review-due), and those of its own people and
@@ -265,7 +260,7 @@ def audit_member(session: Session, name: str | None, query: Query, form: str) ->
     counts as read. The command also counts the emergencies that each of its people opened, and those about its
     patients.
     """
-    member = name or session.status.member
+    query, member = between(**bounds), name or session.status.member
     entries = list(_open_emergencies(session, member))
     found = whole_trail(session, "/v1/audit/network", member=member, **query)
     names = {member, *session.node.get(f"/v1/members/{quote(member, safe='')}", Json).get("predecessors", ())}
@@ -332,14 +327,14 @@ def _of_member(line: Json, names: set[str], now: str) -> str | None:
 @click.option("--all", "is_whole", is_flag=True, help="Also list the lines without a problem.")
 @form
 @reading
-def audit_network(session: Session, query: Query, form: str, *, is_whole: bool) -> Answer:
+def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int | None) -> Answer:
     """Show an auditor all activity in the network in a period, and what looks wrong.
 
     That is: permits that were not served (not-served), records that were served but not confirmed (not-received),
     emergencies that were reviewed late or not at all (overdue) or found unjustified, and members whose nodes signed
     contradicting votes (equivocation). The command also counts the emergencies that each person opened.
     """
-    counts: Counter[tuple[str, str]] = Counter()
+    query, counts = between(**bounds), Counter[tuple[str, str]]()
     entries: list[Json] = []
     openings: list[Json] = []
     fields: Json = {}
@@ -495,11 +490,12 @@ def disclosures(
     if form == "fhir":
         lines = [served[each["transaction"], each["record"]] for each in listed]
         return Answer(fields, json.dumps(bundle(lines, session.genesis, session.members(), are_disclosures=True)), note)
+    rows = with_local_times(listed, zone := hospital_zone(session))
     if form == "excel":
-        return Answer(fields, note=note, data=as_spreadsheet(listed, _DISCLOSURE_FIELDS))
+        return Answer(fields, note=note, data=as_spreadsheet(rows, _DISCLOSURE_FIELDS))
     return Answer(
         fields,
-        as_csv(listed, _DISCLOSURE_FIELDS) if form == "csv" else _disclosures_table(listed, is_whole=is_whole),
+        as_csv(rows, _DISCLOSURE_FIELDS) if form == "csv" else _disclosures_table(listed, zone, is_whole=is_whole),
         note,
     )
 
@@ -596,12 +592,12 @@ def _folded_disclosures(listed: list[Json]) -> Iterator[Json]:
         yield first | {"what": what, "count": len(whole), "last": whole[-1]["date"]}
 
 
-def _disclosures_table(listed: list[Json], *, is_whole: bool) -> str:
-    columns = ["DATE (UTC)", "RECIPIENT", "NODE ADDRESS", "WHAT", "PURPOSE", "TIMES", "LAST", "TX"]
+def _disclosures_table(listed: list[Json], zone: Zone, *, is_whole: bool) -> str:
+    columns = [f"DATE ({zone_title(zone)})", "RECIPIENT", "NODE ADDRESS", "WHAT", "PURPOSE", "TIMES", "LAST", "TX"]
     rows = [
         [
-            *(each["date"][:10], each["recipient"], each["address"], each["what"], each["purpose"]),
-            *(each["count"], each["last"][:10], short(each["transaction"])),
+            *(time_cell(each["date"], zone)[:10], each["recipient"], each["address"], each["what"], each["purpose"]),
+            *(each["count"], time_cell(each["last"], zone)[:10], short(each["transaction"])),
             *([_EXEMPTIONS.get(each["excluded"], "listed")] if is_whole else []),
         ]
         for each in listed

@@ -7,7 +7,6 @@ import re
 import sys
 from codecs import BOM_UTF16_LE
 from collections.abc import Callable, Iterable, Sequence
-from functools import wraps
 from typing import Any
 
 import click
@@ -15,12 +14,12 @@ import click
 from caretrace.client.errors import usage_error
 from caretrace.client.http import Json, part_of
 from caretrace.client.session import Session
-from caretrace.client.trail import between
 from caretrace.client.trail_lines import NEWER
 from caretrace.client.wallet import Wallet
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from cli.command import Answer
-from cli.layout import printable, short, table, to_the_second
+from cli.layout import printable, short, table
+from cli.local_time import hospital_zone, time_cell, with_local_times, zone_title
 from cli.lookup import actor_of, whom_to_ask
 from cli.options import with_options
 from cli.times import SINCE, UP_TO
@@ -28,16 +27,6 @@ from node.fhir.trail import bundle
 
 
 def period(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command ``--from`` and ``--until``, as the ``query`` that nodes understand."""
-
-    @wraps(function)
-    def with_query(*positional: Any, from_s: int | None, until_s: int | None, **values: Any) -> Any:
-        return function(*positional, query=between(from_s, until_s), **values)
-
-    return period_in_seconds(with_query)
-
-
-def period_in_seconds(function: Callable[..., Any]) -> Callable[..., Any]:
     """Give a command ``--from`` and ``--until``, as ``from_s`` and ``until_s``."""
     return with_options(
         function,
@@ -65,7 +54,7 @@ _FORMULA = ("=", "+", "-", "@", "\n", "\uff1d", "\uff0b", "\uff0d", "\uff20")
 _NUMBER = re.compile(r"[0-9][0-9.,:/eE+-]*")
 _COLUMNS: dict[str, Callable[[Session, Json], object]] = {
     "WHAT": lambda _, line: line.get("finding"),
-    "TIME (UTC)": lambda _, line: to_the_second(line.get("time")),
+    "TIME": lambda session, line: time_cell(line.get("time"), hospital_zone(session)),
     "ACTOR": lambda session, line: actor_of(session.wallet, line),
     "MEMBER": lambda _, line: line.get("hospital") or line.get("member"),
     "ACTION": lambda _, line: line.get("action"),
@@ -80,9 +69,9 @@ _COLUMNS: dict[str, Callable[[Session, Json], object]] = {
     ),
     "TX": lambda _, line: short(line.get("transaction")),
 }
-OF_PATIENT = ("TIME (UTC)", "ACTOR", "MEMBER", "ACTION", "RECORD", "CATEGORY", "PURPOSE", "CONSENT", "OUTCOME", "TX")
-OF_PRACTITIONER = ("TIME (UTC)", "ACTION", "PATIENT", "RECORD", "CATEGORY", "PURPOSE", "OUTCOME", "TX")
-OF_FINDINGS = ("WHAT", "TIME (UTC)", "ACTOR", "MEMBER", "ACTION", "PATIENT", "ABOUT", "PURPOSE", "OUTCOME", "TX")
+OF_PATIENT = ("TIME", "ACTOR", "MEMBER", "ACTION", "RECORD", "CATEGORY", "PURPOSE", "CONSENT", "OUTCOME", "TX")
+OF_PRACTITIONER = ("TIME", "ACTION", "PATIENT", "RECORD", "CATEGORY", "PURPOSE", "OUTCOME", "TX")
+OF_FINDINGS = ("WHAT", "TIME", "ACTOR", "MEMBER", "ACTION", "PATIENT", "ABOUT", "PURPOSE", "OUTCOME", "TX")
 
 form = click.option(
     "--format",
@@ -98,16 +87,17 @@ def trail_answer(
     session: Session, fields: Json, form: str, columns: Sequence[str], *, empty: str = "the trail is empty"
 ) -> Answer:
     """Answer with ``entries`` of ``fields`` in the chosen format."""
-    lines = part_of(fields, "entries", list[Json])
+    lines, zone = part_of(fields, "entries", list[Json]), hospital_zone(session)
     settle(form)
     if form == "csv":
-        return Answer(fields, as_csv(lines, FIELDS))
+        return Answer(fields, as_csv(with_local_times(lines, zone), FIELDS))
     if form == "excel":
-        return Answer(fields, data=as_spreadsheet(lines, FIELDS))
+        return Answer(fields, data=as_spreadsheet(with_local_times(lines, zone), FIELDS))
     if form == "fhir":
         return Answer(fields, json.dumps(bundle(lines, session.genesis, session.members())))
     rows = [[_COLUMNS[column](session, line) for column in columns] for line in lines]
-    return Answer(fields, table(columns, rows, empty) + whom_to_ask(lines))
+    titles = [f"TIME ({zone_title(zone)})" if each == "TIME" else each for each in columns]
+    return Answer(fields, table(titles, rows, empty) + whom_to_ask(lines))
 
 
 def settle(form: str) -> None:

@@ -41,6 +41,7 @@ class NodeStatus(msgspec.Struct):
     epoch: int
     service_key: Hex
     protocol: Protocol = msgspec.field(default_factory=Protocol)
+    zone: str = ""
 
 
 class Person(msgspec.Struct):

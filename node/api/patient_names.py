@@ -1,7 +1,7 @@
 """The routes about the numbers and names by which this hospital knows its patients."""
 
 from collections.abc import Sequence
-from datetime import date, timedelta
+from datetime import date
 from functools import partial
 from itertools import islice
 from typing import Annotated, Any
@@ -26,6 +26,7 @@ from caretrace.answers.patient_names import (
     PatientSearchNotes,
 )
 from caretrace.keys.did import encode_did
+from node.access_log.days import day_of, zone_name, zone_of
 from node.api import rights
 from node.api.record import RECORDS_MAX, custody_problems
 from node.api.replies import FhirPatient, PatientDid, ProblemError, ShortText, hint_of, person, read_body
@@ -293,6 +294,10 @@ class NameToForget(msgspec.Struct, forbid_unknown_fields=True):
     patient: ShortText = ""
 
 
+def _days_later(day: date, days: int) -> date:
+    return date.fromordinal(min(max(1, day.toordinal() + days), date.max.toordinal()))
+
+
 class PatientNameRoutes:
     """The routes that store, find and forget patients' names."""
 
@@ -487,16 +492,20 @@ class PatientNameRoutes:
     @route("GET /v1/patient-names/searches", reveals=Reveals.TRAIL, offices=[OFFICER])
     async def searches(
         self,
-        first: Annotated[date | None, Query(alias="from", description="a day in UTC; 30 days ago")] = None,
-        last: Annotated[date | None, Query(alias="to", description="a day in UTC; today")] = None,
+        first: Annotated[date | None, Query(alias="from", description="a day of the hospital; 30 days ago")] = None,
+        last: Annotated[date | None, Query(alias="to", description="a day of the hospital; today")] = None,
         number: Annotated[str, Query(max_length=512, description="only those that showed this patient")] = "",
         limit: Annotated[int, Query(ge=1, le=NOTES_MAX, description="how many at most")] = NOTES_MAX,
     ) -> PatientSearchNotes:
         """Who has searched for which patients, the newest first. ``damaged`` counts notes that cannot be read."""
 
         def read() -> list[SearchNote | None]:
-            since = first or date.fromordinal(max(1, (last or self._search.today).toordinal() - _DAYS_SHOWN))
-            notes = self._search.notes.read(since, last or self._search.today + timedelta(days=1))
+            zone = zone_of(zone_name(self._services.log_sources))
+            until = last or day_of(self._services.wall_ms(), zone)
+            since = first or _days_later(until, -_DAYS_SHOWN)
+            # The files have days of UTC.
+            near = self._search.notes.read(_days_later(since, -1), _days_later(until, 1))
+            notes = (each for each in near if not each or since <= day_of(each.time_ms, zone) <= (last or date.max))
             patients = self._search.names.by_typed_number(number) if number else []
             numbers = {number, *(each for patient in patients for each in patient.numbers)}
             return list(islice((n for n in notes if not number or not n or numbers & {*n.found}), limit + 1))

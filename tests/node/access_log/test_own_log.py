@@ -301,7 +301,12 @@ async def test_a_list_without_a_seal_or_with_anothers_receipt_is_refused(logged:
 
 def shown_by_command(logged: Logged, get: Callable[..., Any]) -> Any:
     """The command's answer, for a node that answers with ``get``."""
-    session = SimpleNamespace(node=SimpleNamespace(get=get), verify=logged.verify, wallet=SimpleNamespace(shown=str))
+    session = SimpleNamespace(
+        status=SimpleNamespace(zone=""),
+        node=SimpleNamespace(get=get),
+        verify=logged.verify,
+        wallet=SimpleNamespace(shown=str),
+    )
     with click.Context(click.Command("patient")) as context:
         context.meta["as_json"] = False
         return show_repeats(session, DID, {"from": None, "to": None}, "table")
