@@ -13,8 +13,7 @@ from typing import NamedTuple
 
 from caretrace.client.errors import CareTraceError, Exit
 from node.access_log.intake import FormError, HeaderError
-from node.visible_files import visible_files
-from node.workbooks import WorkbookError, is_workbook, sheets
+from node.workbooks import WorkbookError, is_workbook, sheets, visible_files
 
 _GZIP = b"\x1f\x8b"
 

@@ -1,4 +1,4 @@
-"""Reads the sheets of an xlsx workbook as the lines of tables, so that every reader of CSV can take them."""
+"""Reads the sheets of an xlsx workbook as lines for any reader of CSV, and lists the tables in a folder."""
 
 import csv
 import re
@@ -8,6 +8,7 @@ from contextlib import closing, contextmanager
 from datetime import datetime
 from io import StringIO
 from itertools import chain, islice
+from pathlib import Path
 from typing import IO, Any
 from zipfile import BadZipFile, ZipFile
 
@@ -29,6 +30,14 @@ _NO_RESULT = re.compile(rb'<c (?![^<>]*t="str")[^<>]*><f\b[^<>]*(?:/>|>[^<>]*</f
 
 class WorkbookError(Exception):
     """A workbook is damaged, or too large."""
+
+
+def visible_files(path: Path) -> list[Path]:
+    """Return a file, or those in and below a folder by name. Hidden files and those of open workbooks are left out."""
+    if not path.is_dir():
+        return [path]
+    found = (each for each in path.rglob("*") if each.is_file())
+    return sorted(each for each in found if not any(n.startswith((".", "~$")) for n in each.relative_to(path).parts))
 
 
 def is_workbook(file: IO[bytes]) -> bool:

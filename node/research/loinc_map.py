@@ -14,8 +14,7 @@ from node.fhir.elements import values_at
 from node.fhir.file_formats import as_utf8
 from node.research.codes import LOINC, known_system, valid_code
 from node.research.deidentify import LocalCodes
-from node.visible_files import visible_files
-from node.workbooks import WorkbookError, is_workbook, only_sheet
+from node.workbooks import WorkbookError, is_workbook, only_sheet, visible_files
 
 log = logging.getLogger("caretrace.custody")
 
