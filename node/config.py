@@ -539,6 +539,9 @@ def _check_places(table: Mapping[str, Any], source: str, path: tuple[str, ...] =
             raise ConfigError("config.invalid", f"{source}: {detail}", key)
 
 
+_LISTS = ("listen", "advertise", "http_proxies", "watch_certificates", "patient_identifier_systems")
+
+
 def _overrides(environment: Mapping[str, str]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for field in Config.__struct_fields__:
@@ -546,9 +549,7 @@ def _overrides(environment: Mapping[str, str]) -> dict[str, Any]:
         # An environment variable may apply to several nodes. So a node's name, its peers' addresses and its logins can
         # only be set in its home.
         if text is not None and field not in ("name", "reach", "log_sources", "gateway", "mail", "source"):
-            found[field] = (
-                text.split(",") if field in ("listen", "advertise", "http_proxies", "watch_certificates") else text
-            )
+            found[field] = text.split(",") if field in _LISTS else text
     return found
 
 

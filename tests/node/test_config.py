@@ -68,6 +68,7 @@ def test_the_environment_overrides_every_setting_but_the_name_and_whom_it_reache
         "CARETRACE_LOG_LEVEL": "debug",
         "CARETRACE_RECORD_BYTES_MAX": "1024",
         "CARETRACE_LISTEN": "/ip4/10.0.0.5/tcp/1,/ip6/::1/tcp/2",
+        "CARETRACE_PATIENT_IDENTIFIER_SYSTEMS": "urn:oid:2.999.1,urn:oid:2.999.2",
         "CARETRACE_NAME": "mallory",
         "CARETRACE_HOME": "/elsewhere",
         "LOG_LEVEL": "error",
@@ -78,6 +79,7 @@ def test_the_environment_overrides_every_setting_but_the_name_and_whom_it_reache
     assert config.log_level == "debug"
     assert config.record_bytes_max == 1024
     assert config.listen == ("/ip4/10.0.0.5/tcp/1", "/ip6/::1/tcp/2")
+    assert config.patient_identifier_systems == ("urn:oid:2.999.1", "urn:oid:2.999.2")
     assert config.name == "north"
 
 
