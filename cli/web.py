@@ -19,14 +19,14 @@ import click
 import msgspec
 
 from caretrace.client.errors import CareTraceError, usage_error
-from caretrace.client.http import VIEWER_HEADER, Connection, Json
+from caretrace.client.http import VIEWER_HEADER, Connection, Json, Node
 from caretrace.client.session import Session
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from cli.command import Answer, Verb, show
 from cli.login import client_secret_option, read_client_secret
 from cli.options import FOLDER, reading
 from cli.session import home_of_node
-from node.config import ConfigError, is_network, parse_host_port
+from node.config import ConfigError, Home, is_network, parse_host_port
 
 # --- caretrace gateway ------------------------------------------------------------------------------------------------
 
@@ -144,14 +144,10 @@ def web(ctx: click.Context, session: Session, port: int) -> Answer:
     The pages can do what the node's operator can do. They are only served to browsers on this machine, and the address
     works once. From another machine, forward the port: ssh -L 8790:localhost:8790 HOST.
     """
-    # Imported late: the gateway does not need it.
-    from cli.doctor import examine
-
     home = home_of_node(session)  # Refuses a node on another machine: these pages need its socket.
     session.node.why_not_ready()  # Fails now if no node answers, not in the browser.
-    doctor = {"/doctor": lambda: {"findings": list(examine(home, lambda: session.node.get("/v1/status", Json)))}}
     try:
-        relay = Relay(port, session.node.exchange, doctor)
+        relay = Relay(port, session.node.exchange, relayed_answers(home, session.node))
     except OSError as error:
         hint = "choose another port: --port NUMBER"
         raise CareTraceError(
@@ -184,10 +180,9 @@ _ENTRY_PAGE = b"""<!doctype html>
 """
 _ENTRY_SCRIPT = b"""const code = location.hash.slice(1);
 history.replaceState(null, '', '/');
-fetch('/enter', { method: 'POST', body: code }).then((answer) => {
-  if (answer.ok) location.replace('/staff.html');
-  else document.getElementById('state').textContent =
-    'This address is incomplete or was already used. Start "caretrace web" again, and open the address that it prints.';
+fetch('/enter', { method: 'POST', body: code }).then(async (answer) => {
+  if (answer.ok) location.replace(await answer.text());
+  else document.getElementById('state').textContent = (await answer.json()).detail;
 });
 """
 _ENTRY = {
@@ -202,10 +197,28 @@ Answers = Mapping[str, Callable[[], Any]]
 """What the command answers itself, as JSON, by the path of a GET."""
 
 
+def relayed_answers(home: Home, node: Node) -> Answers:
+    """Return what the pages ask for, and the node cannot answer."""
+
+    def doctor() -> Json:
+        # Imported late: the gateway does not need it.
+        from cli.doctor import examine
+
+        return {"findings": list(examine(home, lambda: node.get("/v1/status", Json)))}
+
+    return {"/doctor": doctor}
+
+
 class Relay(ThreadingHTTPServer):
     """Serves one node's pages and routes to browsers on this machine."""
 
     daemon_threads = True
+    request_queue_size = 64  # A browser opens several connections at once.
+    first_page = "/staff.html"
+    how_to_enter = (
+        'This address is incomplete or was already used. Start "caretrace web" again, and open the address that it '
+        "prints."
+    )
 
     def __init__(self, port: int, exchange: Exchange, answers: Answers) -> None:
         """Listen on the loopback address; port 0 takes a free one.
@@ -213,10 +226,12 @@ class Relay(ThreadingHTTPServer):
         Raises:
             OSError: the port is in use.
         """
-        super().__init__(("127.0.0.1", port), _Request)
+        super().__init__(("127.0.0.1", port), RelayRequest)
         self.exchange = exchange
         self.answers = answers
         self.port = self.server_address[1]
+        # Cookies belong to a name, not to a port: several relays may run at once.
+        self.cookie = f"caretrace-{self.port}"
         self.session = secrets.token_urlsafe(32)
         self._code: str | None = secrets.token_urlsafe(16)
 
@@ -243,12 +258,16 @@ class Relay(ThreadingHTTPServer):
             super().handle_error(request, client_address)
 
 
-class _Request(BaseHTTPRequestHandler):
+class RelayRequest(BaseHTTPRequestHandler):
+    """One request to a relay. It reaches ``serve`` only from the relay's own pages, and with the session."""
+
     server: Relay
     protocol_version = "HTTP/1.1"
     timeout = _IDLE_S
+    disable_nagle_algorithm = True  # Otherwise each body waits 40 ms for the acknowledgement of its headers.
 
     def do_GET(self) -> None:
+        """Answer a request."""
         self._answer()
 
     do_HEAD = do_POST = do_GET  # noqa: N815 (http.server finds its handlers by name)
@@ -265,36 +284,46 @@ class _Request(BaseHTTPRequestHandler):
         elif self.path == "/enter" and self.command == "POST":
             self._enter()
         elif self._has_session():
-            own = self.server.answers.get(self.path) if self.command == "GET" else None
-            if own:
-                self._send(200, "application/json", msgspec.json.encode(own()), {})
-            else:
-                self._pass_on()
+            self.serve()
         elif self.command == "GET" and self.path in _ENTRY:
             self._send(200, *_ENTRY[self.path], {"Content-Security-Policy": _ENTRY_POLICY})
         else:
-            self._refuse(401, "web.no_session", "open the address that caretrace web has printed")
+            self._refuse(401, "web.no_session", self.server.how_to_enter)
+
+    def serve(self) -> None:
+        """Answer a browser that has the session."""
+        own = self.server.answers.get(self.path) if self.command == "GET" else None
+        if own:
+            self._send(200, "application/json", msgspec.json.encode(own()), {})
+        else:
+            self._pass_on()
+
+    def sent_on(self) -> dict[str, str]:
+        """Return those headers of the browser that the node gets unchanged."""
+        return {name: value for name in _SENT_ON if (value := self.headers.get(name))}
+
+    def headers_for_node(self) -> dict[str, str]:
+        """Return the headers with which the request is passed on."""
+        headers = self.sent_on()
+        headers[VIEWER_HEADER] = "member"  # A browser cannot remove or change this.
+        headers[PROTOCOL_HEADER] = self.headers.get(PROTOCOL_HEADER, "0")  # The page verifies receipts, not the relay.
+        return headers
 
     def _has_session(self) -> bool:
         # Other programs at localhost have cookies too, and SimpleCookie ends at the first that it cannot read.
         cookies = (each.strip().partition("=") for each in self.headers.get("Cookie", "").split(";"))
-        session = next((value for name, _, value in cookies if name == self._cookie), "")
+        session = next((value for name, _, value in cookies if name == self.server.cookie), "")
         return compare_digest(session.encode(), self.server.session.encode())
-
-    @property
-    def _cookie(self) -> str:
-        # Cookies belong to a name, not to a port: several relays may run at once.
-        return f"caretrace-{self.server.port}"
 
     def _enter(self) -> None:
         code = self._body(_CODE_BYTES_MAX)
         if code is None:
             return
         if not self.server.use_code(code.decode("ascii", "replace")):
-            self._refuse(403, "web.code", "this code is wrong or was already used")
+            self._refuse(403, "web.code", self.server.how_to_enter)
             return
-        cookie = f"{self._cookie}={self.server.session}; HttpOnly; SameSite=Strict; Path=/"
-        self._send(200, "text/plain", b"", {"Set-Cookie": cookie})
+        cookie = f"{self.server.cookie}={self.server.session}; HttpOnly; SameSite=Strict; Path=/"
+        self._send(200, "text/plain", self.server.first_page.encode(), {"Set-Cookie": cookie})
 
     def _body(self, bytes_max: int) -> bytes | None:
         """Read the request's body. Refuse it and return None if it is too large or has no length."""
@@ -309,10 +338,7 @@ class _Request(BaseHTTPRequestHandler):
         body = self._body(_BODY_BYTES_MAX)
         if body is None:
             return
-        headers = {name: value for name in _SENT_ON if (value := self.headers.get(name))}
-        headers[VIEWER_HEADER] = "member"  # A browser cannot remove or change this.
-        headers[PROTOCOL_HEADER] = self.headers.get(PROTOCOL_HEADER, "0")  # The page verifies receipts, not the relay.
-        has_begun = False
+        headers, has_begun = self.headers_for_node(), False
         try:
             with self.server.exchange(self.command, self.path, body or None, headers, _IDLE_S) as (
                 connection,

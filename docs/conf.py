@@ -3,7 +3,7 @@
 from sphinx.application import Sphinx
 
 CONTENTS = {
-    "Tutorial": ["Start here <self>", "docs/guide/README", "docs/glossary"],
+    "Tutorial": ["Start here <self>", "docs/tour", "docs/guide/README", "docs/glossary"],
     "Guides": ["docs/guide/[a-z]*", "docs/library", "docs/operating", "docs/upgrading"],
     "Reference": ["docs/cli", "docs/library-reference", "docs/http", "docs/spec/README", "docs/law", "CHANGELOG"],
     "Design": [

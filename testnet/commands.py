@@ -1,9 +1,9 @@
 """``caretrace testnet``: starts a complete network on one machine, causes faults in it, and removes it.
 
 ``cluster`` has its processes, ``relay`` cuts and slows their connections, and ``dishonesty`` forges blocks and votes.
+``people`` has its test people, and ``tour`` the page that shows it to newcomers.
 """
 
-import json
 import re
 import shlex
 import shutil
@@ -15,19 +15,16 @@ from contextlib import contextmanager
 from dataclasses import replace
 from email import message_from_bytes, policy
 from functools import partial
-from hashlib import sha256
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 import click
 from click.core import ParameterSource
 
-from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.http import Json, Node, part_of
 from caretrace.client.locator import TESTNET_FILE
-from caretrace.keys.did import encode_did
-from caretrace.keys.keyfile import KEY_NAMES, Kind, create_key_file, load_key_file
+from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.block import EngineName
 from caretrace.protocol.versions import RELEASED
@@ -35,7 +32,6 @@ from cli.command import Answer, Noun
 from cli.founding import draft_genesis, sign_draft, usual_parameters, with_few
 from cli.home import NewHome, create_home, home_option
 from cli.layout import table
-from cli.ledger import verify_folder
 from cli.options import allow_fewer
 from cli.options import engine as engine_option
 from cli.options import protocol as protocol_option
@@ -47,7 +43,6 @@ from testnet.cluster import (
     Cluster,
     ClusterError,
     NodePlace,
-    Stage,
     await_gateways,
     await_provider,
     choose_ports,
@@ -71,6 +66,7 @@ from testnet.cluster import (
     why_not_started,
     why_not_up,
 )
+from testnet.people import awaits_test_people, prepare_test_people, register_test_people, wallet_of
 from testnet.relay import (
     Forecast,
     RelayReport,
@@ -82,6 +78,8 @@ from testnet.relay import (
     stop_relay,
     weather_of,
 )
+from testnet.tampering import tamper_with
+from testnet.tour.process import TOUR_PORTS, await_tour, start_tour, stop_tour, tour_address
 
 # --- Starting, watching and removing a network ------------------------------------------------------------------------
 
@@ -156,6 +154,7 @@ def _stopped_on_failure(started: "list[subprocess.Popen[bytes]]") -> Iterator[No
 def close_network(cluster: Cluster) -> None:
     """Stop every node; their data stays."""
     with uninterrupted():
+        stop_tour(cluster)  # First, because the tour starts nodes.
         stop_gateways(cluster)
         for place in cluster.places:
             stop_node(place)
@@ -256,7 +255,10 @@ def _refuse_changes(cluster: Cluster, count: int | None, engine: EngineName | No
     is_flag=True,
     help="Give two hospitals of a new network a FHIR server and pages for staff, at which anybody can log in.",
 )
-@click.option("--no-people", is_flag=True, help="Do not register test people on a new network.")
+@click.option("--no-people", is_flag=True, help="Do not register test people on a new network. It then has no tour.")
+@click.option(
+    "--tour-port", type=click.IntRange(1024, 65000), help=f"First of {TOUR_PORTS} ports for the tour.  [any free ones]"
+)
 @testnet_folder
 @click.pass_context
 @taking_down_when_ended()
@@ -270,12 +272,14 @@ def up(
     protocol: int,
     has_gateways: bool,
     no_people: bool,
+    tour_port: int | None,
     folder: Path,
 ) -> Answer:
     """Create a network, or start the existing one, and wait until all nodes are ready.
 
-    The column PAGES has the address of each node's web pages. On a new network, you can sign in there as a test patient
-    or a test physician.
+    The first line has the address of the tour: it shows the network, and signs you in as a test person of each role.
+    When it is first opened, these people add a week of records, consents and reads to the network. The column PAGES
+    has the address of each node's own web pages.
     """
     is_new = not (folder / TESTNET_FILE).exists()
     if not is_new:
@@ -300,14 +304,27 @@ def up(
     )
     if is_new and not no_people:
         prepare_test_people(cluster)
-    if _awaits_test_people(cluster):
-        tell("registering a test patient and a test physician")
-        try:
+    if wallet_of(cluster).exists():
+        open_tour(cluster, tell, tour_port)
+    return _answer(cluster, is_tour_first=True)
+
+
+def open_tour(cluster: Cluster, tell: Callable[[str], None], first_port: int | None = None) -> str:
+    """Start the tour, register the test people if that is not done yet, and return the tour's address.
+
+    Raises:
+        CareTraceError: the tour does not start, or a registration was refused. The latter stops the network.
+    """
+    try:
+        with uninterrupted():
+            start_tour(cluster, first_port)  # It loads while the people are registered.
+        if awaits_test_people(cluster):
+            tell("registering a test patient and a test physician")
             register_test_people(cluster)
-        except BaseException:
-            close_network(cluster)
-            raise
-    return _answer(cluster)
+    except BaseException:
+        close_network(cluster)
+        raise
+    return await_tour(cluster)
 
 
 @testnet.command(example="caretrace testnet down")
@@ -378,7 +395,7 @@ def clean(folder: Path) -> Answer:
     return Answer({"dir": str(cluster.folder)}, f"removed {cluster.folder}")
 
 
-def _answer(cluster: Cluster) -> Answer:
+def _answer(cluster: Cluster, *, is_tour_first: bool = False) -> Answer:
     nodes = [_describe(place) | describe_gateway(cluster, place) for place in cluster.places]
     text = table(
         ("node", "running", "ready", "height", "state root", "pages", "home"),
@@ -397,7 +414,10 @@ def _answer(cluster: Cluster) -> Answer:
         text += "\n" + (
             _weather_words(relay) if relay["running"] else "the relay is not running, so no node reaches another"
         )
-    return Answer({"dir": str(cluster.folder), "network": cluster.network, "nodes": nodes, "relay": relay}, text)
+    fields = {"dir": str(cluster.folder), "network": cluster.network, "nodes": nodes, "relay": relay}
+    if tour := tour_address(cluster):
+        return Answer(fields | {"tour": tour}, f"Open {tour}\n\n{text}" if is_tour_first else f"{text}\ntour: {tour}")
+    return Answer(fields, text)
 
 
 def _relay(cluster: Cluster) -> dict[str, Any] | None:
@@ -619,20 +639,10 @@ def tamper(name: str, folder: Path) -> Answer:
     """
     cluster = load_cluster(folder)
     place, _ = cluster.place(name), _witness(cluster, name)
-    stop_node(place)
-    data, genesis = place.home / "data", cluster.folder / "genesis.json"
-    # Imported late: it loads the contracts and LevelDB.
-    from testnet.dishonesty import deny_newest
-
-    tampered = deny_newest(data, genesis.read_bytes())
-    if tampered is None:
+    try:
+        tampered, found = tamper_with(cluster, place)
+    finally:
         _restart(place, why_not_ready)
-        raise ClusterError(f"the ledger of {name} has no transaction to tamper with; register a patient first")
-    found = verify_folder(data, genesis).first_bad
-    shutil.rmtree(data / "ledger")
-    _restart(place, why_not_ready)
-    if found is None:
-        raise ClusterError(f"the verification did not find what was changed in block {tampered.height}")
     fields = {
         "name": name,
         **tampered._asdict(),
@@ -707,105 +717,3 @@ def _evidence(witness: Node, member: str) -> list[Json]:
 def _restart(place: NodePlace, why_not: Callable[[NodePlace], str]) -> None:
     start_node(place)
     wait_for((place,), why_not, READY_TIMEOUT_S)
-
-
-# --- Test people ------------------------------------------------------------------------------------------------------
-# A test patient and a test physician let people try the web pages with one click.
-# Their keys follow from genesis, which is public, so no secret has to reach a page: ``node/web/js/testpeople.js``
-# computes the same keys. They protect nothing, and only ``caretrace testnet up`` registers them, on the network that it
-# creates.
-
-
-_BUNDLE = Path(__file__).parents[1] / "cli" / "patients" / "type2_diabetes-7-0000.json"
-_KINDS: tuple[Kind, ...] = ("patient", "practitioner")
-_TIMEOUT_S = 30.0
-# A few of each kind are enough to look around, and are added in two seconds instead of ten.
-_RESOURCES = frozenset({"Patient", "Practitioner", "Condition", "MedicationRequest"})
-_EARLIER = "4548-4"  # LOINC: haemoglobin A1c.
-_EARLIER_VALUES = (("2024-12-03", 8.9), ("2025-04-08", 8.4), ("2025-09-02", 8.0))
-_RESULTS = frozenset({_EARLIER, "2345-7", "2160-0", "2093-3", "9318-7", "85354-9", "29463-7"})
-
-
-def _secrets_of(chain_id: bytes, kind: Kind) -> dict[str, bytes]:
-    """Return the secret keys of a test person, which anybody can compute."""
-    uses = KEY_NAMES[kind]
-    return {use: sha256(b"CARETRACE/test-person/1" + chain_id + f"{kind}/{use}".encode()).digest() for use in uses}
-
-
-def prepare_test_people(cluster: Cluster) -> None:
-    """Create the people's key files, and the file with their records, which is removed after their registration."""
-    folder, chain_id = cluster.folder / "people", cluster.genesis().chain_id
-    folder.mkdir(mode=0o700)
-    for kind in _KINDS:
-        create_key_file(folder / f"{kind}.key", kind, _secrets_of(chain_id, kind), None)
-    content = json.dumps(_few_records(json.loads(_BUNDLE.read_text("utf-8"))))
-    _records_of(cluster).write_text(content, encoding="utf-8")
-
-
-def _awaits_test_people(cluster: Cluster) -> bool:
-    """Return whether the people are not registered yet, also after an interruption."""
-    return _records_of(cluster).exists()
-
-
-def register_test_people(cluster: Cluster) -> None:
-    """Register a patient with records at the first hospital, and a physician at the second, if there is one.
-
-    Raises:
-        CareTraceError: a command was refused. People who are already registered are not changed.
-    """
-    home, other = cluster.places[0], cluster.places[1 % len(cluster.places)]
-    stage, wallet = Stage(cluster.folder), ("--wallet", str(cluster.folder / "people"))
-    for place in cluster.places:
-        about = {
-            "hospital": f"{place.name.title()} Hospital",
-            "contact": f"Privacy office, privacy@{place.name}.example",
-        }
-        Node(place.name, place.socket, _TIMEOUT_S).post("/v1/staff", about, Json)
-    if not _is_registered(cluster, home, "patient"):
-        stage.run("patient", "register", "--as", "patient", "--node", home.name, *wallet, show=False)
-    if not _is_registered(cluster, other, "practitioner"):
-        enrol = ("practitioner", "enrol", "practitioner", "--role", "physician", "--name", "Dr Ben Osei")
-        stage.run(*enrol, "--node", other.name, *wallet, show=False)
-    records = _records_of(cluster)
-    stage.run("record", "import", str(records), "--patient", "patient", "--node", home.name, *wallet, show=False)
-    records.unlink()
-
-
-def _records_of(cluster: Cluster) -> Path:
-    return cluster.folder / "people" / "records.json"
-
-
-def _is_registered(cluster: Cluster, place: NodePlace, kind: Kind) -> bool:
-    did = encode_did(load_key_file(cluster.folder / "people" / f"{kind}.key").public["signing"])
-    try:
-        Node(place.name, place.socket, _TIMEOUT_S).get(f"/v1/people/{quote(did)}", Json)
-    except CareTraceError as error:
-        if error.exit_code is Exit.NOT_FOUND:
-            return False
-        raise
-    return True
-
-
-def _few_records(bundle: dict[str, Any]) -> dict[str, Any]:
-    taken = [entry for entry in bundle["entry"] if _is_taken(entry["resource"])]
-    for entry in taken:
-        if entry["resource"]["resourceType"] == "Patient":
-            # With its own number, no other patient could have this file: a hospital gives each number to one patient.
-            entry["resource"]["identifier"] = [{"system": "urn:caretrace:test-patient", "value": "1001"}]
-    measured = next(entry for entry in taken if _EARLIER in _codes(entry["resource"]))
-    return {**bundle, "entry": taken + [_earlier(measured, *values) for values in _EARLIER_VALUES]}
-
-
-def _codes(resource: dict[str, Any]) -> set[str]:
-    return {coding["code"] for coding in resource.get("code", {}).get("coding", ())}
-
-
-def _is_taken(resource: dict[str, Any]) -> bool:
-    return resource["resourceType"] in _RESOURCES or bool(_codes(resource) & _RESULTS)
-
-
-def _earlier(entry: dict[str, Any], day: str, value: float) -> dict[str, Any]:
-    """Return a result with an earlier date and value, so that the pages can show a trend."""
-    quantity = {**entry["resource"]["valueQuantity"], "value": value}
-    resource = {**entry["resource"], "effectiveDateTime": day, "valueQuantity": quantity}
-    return {**entry, "fullUrl": f"{entry['fullUrl']}-{day}", "resource": resource}

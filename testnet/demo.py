@@ -26,8 +26,9 @@ from cli.command import Answer, Verb
 from cli.record_import import BundleError, PatientBundle, Resource, read_folder
 from node.fhir.facts import with_records
 from testnet.cluster import Cluster, Stage, expect, kill_node, taking_down_when_ended
-from testnet.commands import close_network, open_network, prepare_test_people, register_test_people
-from testnet.population import Person, signed
+from testnet.commands import close_network, open_network, open_tour
+from testnet.people import prepare_test_people
+from testnet.population import Person, forged_grant, signed
 
 # --- caretrace demo ---------------------------------------------------------------------------------------------------
 
@@ -57,7 +58,7 @@ def demo(count: int, keep: bool, bundles_folder: Path) -> Answer:
     bundles, parts = choose_cast(read_folder(bundles_folder, lambda words: click.echo(f"skipped: {words}", err=True)))
     folder = Path(tempfile.mkdtemp(prefix="caretrace-demo-"))
     stage = Stage(folder)
-    kept = False
+    kept, tour = False, ""
     try:
         stage.scene(f"{count} hospitals start, each with a node of its own")
         cluster = open_network(stage.folder, count, "pbft", None, stage.say)
@@ -67,9 +68,8 @@ def demo(count: int, keep: bool, bundles_folder: Path) -> Answer:
                 stage.say(f"of {len(bundles)} Bundles, {_PATIENTS_MAX} play")
             Story(stage, cluster, bundles[:_PATIENTS_MAX], parts).tell()
             if keep:
-                stage.say("a test patient and a test physician are registered, to try the web pages as")
                 prepare_test_people(cluster)
-                register_test_people(cluster)
+                tour = open_tour(cluster, stage.say)
             kept = keep
         finally:
             if not kept:
@@ -79,18 +79,17 @@ def demo(count: int, keep: bool, bundles_folder: Path) -> Answer:
             shutil.rmtree(folder, ignore_errors=True)
     elapsed = stage.elapsed_s
     fields = {"ok": True, "seconds": round(elapsed, 1), "dir": str(cluster.folder) if kept else None}
-    return Answer(
-        fields, _kept_text(cluster) if kept else f"\nEverything worked, in {elapsed:.0f} s. Nothing is left running."
-    )
+    if kept:
+        return Answer(fields | {"tour": tour}, _kept_text(cluster, tour))
+    return Answer(fields, f"\nEverything worked, in {elapsed:.0f} s. Nothing is left running.")
 
 
-def _kept_text(cluster: Cluster) -> str:
+def _kept_text(cluster: Cluster, tour: str) -> str:
     programs = shlex.quote(str(Path(sys.executable).parent))
     on_path = "" if shutil.which("caretrace") else f"  export PATH={programs}:$PATH\n"
     return (
-        f"\nThe network stays up in {cluster.folder}.\n"
-        f"Its web pages, where you can sign in as a test patient: {cluster.places[0].web}\n"
-        "Or talk to it:\n"
+        f"\nOpen {tour}\n\n"
+        f"The network stays up in {cluster.folder}. To use it from a shell:\n"
         f"{on_path}"
         f"  export CARETRACE_TESTNET={shlex.quote(str(cluster.folder))}\n"
         "  caretrace testnet status\n"
@@ -291,7 +290,7 @@ class Story:
     def refuse_forgeries(self) -> None:
         """Submit a grant in the patient's name, signed with another key, to every node."""
         self.stage.scene(f"{PHYSICIAN} forges a grant in the name of {self.patient}")
-        forged = self._forged_grant()
+        forged = forged_grant(self.genesis.chain_id, self._person(self.patient), self._person(PHYSICIAN))
         for node in self.nodes:
             try:
                 node.post_msgpack("/v1/transactions", [forged], Json)
@@ -300,12 +299,6 @@ class Story:
                 self.stage.say(f"{node.name} refuses it: {error.code}: {error.message}")
             else:
                 expect(False, f"{node.name} took a forged grant")
-
-    def _forged_grant(self) -> bytes:
-        patient, forger = self._person(self.patient), self._person(PHYSICIAN)
-        everything = Provision(effect="permit", practitioners=(forger.key,), actions=("read",), purposes=("TREAT",))
-        in_their_name = Person(forger.seed, patient.key, self.first)
-        return signed(self.genesis.chain_id, in_their_name, "consent.grant", Grant(everything, None))
 
     def revoke(self) -> None:
         """Show that access ends with the block of the revocation."""

@@ -79,6 +79,12 @@ def grant_to(practitioner: bytes) -> Grant:
     return Grant(provision, None)
 
 
+def forged_grant(chain_id: bytes, patient: Person, forger: Person) -> bytes:
+    """Return a consent for all records in a patient's name, signed with the key of the practitioner whom it permits."""
+    everything = Provision(effect="permit", practitioners=(forger.key,), actions=("read",), purposes=("TREAT",))
+    return signed(chain_id, Person(forger.seed, patient.key, patient.member), "consent.grant", Grant(everything, None))
+
+
 def enrol(
     chain_id: bytes, node: Node, service_key: bytes, member: str, patients: int
 ) -> tuple[list[Person], list[Person]]:

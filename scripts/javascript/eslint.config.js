@@ -16,7 +16,7 @@ export default [
       'no-unused-vars': ['error', { argsIgnorePattern: '^_', ignoreRestSiblings: true }],
     },
   },
-  { files: ['node/web/**'], languageOptions: { globals: globals.browser } },
+  { files: ['node/web/**', 'testnet/tour/web/**'], languageOptions: { globals: globals.browser } },
   { files: ['scripts/**'], languageOptions: { globals: globals.node } },
   // Tests run in Node.js, with the document of jsdom.
   { files: ['tests/**'], languageOptions: { globals: { ...globals.node, ...globals.browser } } },

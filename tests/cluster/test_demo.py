@@ -54,6 +54,8 @@ def test_the_demo_tells_its_story_on_labelled_bundles_and_what_it_keeps_is_remov
     )
 
     assert process.returncode == 0, told
+    assert out.split()[0] == "Open"
+    assert out.split()[1].startswith("http://localhost:")
     assert (followed.returncode, followed.stderr) == (0, "")
     assert "caretrace ledger verify found it: block" in followed.stdout
     assert "the ledger has the proof: e-" in followed.stdout

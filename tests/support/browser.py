@@ -66,6 +66,15 @@ class Browser:
         others = [each for each in handles if each != current] or [self._ask("/window/new", type="window")["handle"]]
         self._ask("/window", handle=others[0])
 
+    @contextmanager
+    def inside(self, selector: str) -> Iterator[None]:
+        """Work in a frame of the page."""
+        self._use(selector, "", lambda element: self._ask("/frame", id={_ELEMENT: element}))
+        try:
+            yield
+        finally:
+            self._ask("/frame", id=None)
+
     def leave(self) -> None:
         """Leave the page. It sends nothing more, even if the browser lets it run for a moment with a connection."""
         self.run("window.fetch = () => new Promise(() => {})")

@@ -21,6 +21,7 @@ from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import Genesis, load_file
 from testnet.cluster import Cluster, NodePlace, is_free, load_cluster, stop_gateways
 from testnet.relay import stop_relay
+from testnet.tour.process import stop_tour
 from tests.support import forks
 from tests.support.patience import PATIENCE_S, until
 from tests.support.ports import PORTS, own_ports
@@ -253,6 +254,7 @@ def remove(network: RunningNetwork) -> None:
     """End every process of a network, frozen ones too, and remove its folder."""
     if (network.folder / "testnet.json").exists():
         cluster = load_cluster(network.folder)
+        stop_tour(cluster)
         stop_gateways(cluster)
         for place in cluster.places:
             if place.pid is not None:

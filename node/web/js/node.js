@@ -45,6 +45,9 @@ export async function getOpen(path) {
 /** The same with a body, for something that must not appear in an address. */
 export const postOpen = async (path, body) => answered(await reach(path, { method: 'POST', body, cache: 'no-store' }));
 
+/** A node accepts only signatures for its own address. A relay at another address names that one in the page. */
+const nodeOrigin = () => globalThis.document?.documentElement?.dataset?.node ?? location.origin;
+
 async function signedHeaders(me, method, url, body, type) {
   const headers = {};
   const covered = [['@method', method], ['@target-uri', url]];
@@ -102,7 +105,7 @@ export async function ask(me, method, path, { body = null, type = 'application/m
       return await inTurn(async () => {
         // Staff have no key here: their browser has a cookie of `caretrace web`, or of the hospital's gateway.
         const headers = me.kind === 'staff' || me.isByLogin ? { ...me.headers, 'content-type': type }
-          : await signedHeaders(me, method, location.origin + path, body, type);
+          : await signedHeaders(me, method, nodeOrigin() + path, body, type);
         headers['caretrace-protocol'] = String(PROTOCOL_NEWEST);
         return answered(await reach(path, { method, headers, body, cache: 'no-store' }));
       });

@@ -1,0 +1,123 @@
+"""The test patient and the test physician, with whom people try the web pages.
+
+Their keys follow from genesis, which is public, so no secret has to reach a page: ``node/web/js/testpeople.js``
+computes the same keys. They protect nothing, and only ``caretrace testnet up`` and ``demo --keep`` register them.
+"""
+
+import json
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.http import Json, Node
+from caretrace.keys.did import encode_did
+from caretrace.keys.keyfile import KEY_NAMES, Kind, create_key_file, load_key_file
+from testnet.cluster import Cluster, NodePlace, Stage
+
+NUMBER_SYSTEM, PATIENT_NUMBER = "urn:caretrace:test-patient", "1001"
+PHYSICIAN_NAME = "Dr Ben Osei"
+_BUNDLE = Path(__file__).parents[1] / "cli" / "patients" / "type2_diabetes-7-0000.json"
+_KINDS: tuple[Kind, ...] = ("patient", "practitioner")
+_TIMEOUT_S = 30.0
+# A few of each kind are enough to look around, and are added in two seconds instead of ten.
+_RESOURCES = frozenset({"Patient", "Practitioner", "Condition", "MedicationRequest"})
+_EARLIER = "4548-4"  # LOINC: haemoglobin A1c.
+_EARLIER_VALUES = (("2024-12-03", 8.9), ("2025-04-08", 8.4), ("2025-09-02", 8.0))
+_RESULTS = frozenset({_EARLIER, "2345-7", "2160-0", "2093-3", "9318-7", "85354-9", "29463-7"})
+
+
+def wallet_of(cluster: Cluster) -> Path:
+    """Return the folder with the keys of the test people. It exists only if the network has them."""
+    return cluster.folder / "people"
+
+
+def _secrets_of(chain_id: bytes, kind: Kind) -> dict[str, bytes]:
+    """Return the secret keys of a test person, which anybody can compute."""
+    uses = KEY_NAMES[kind]
+    return {use: sha256(b"CARETRACE/test-person/1" + chain_id + f"{kind}/{use}".encode()).digest() for use in uses}
+
+
+def prepare_test_people(cluster: Cluster) -> None:
+    """Create the people's key files, and the file with their records, which is removed after their registration."""
+    folder, chain_id = wallet_of(cluster), cluster.genesis().chain_id
+    folder.mkdir(mode=0o700)
+    for kind in _KINDS:
+        create_key_file(folder / f"{kind}.key", kind, _secrets_of(chain_id, kind), None)
+    content = json.dumps(_few_records(json.loads(_BUNDLE.read_text("utf-8"))))
+    _records_of(cluster).write_text(content, encoding="utf-8")
+
+
+def awaits_test_people(cluster: Cluster) -> bool:
+    """Return whether the people are not registered yet, also after an interruption."""
+    return _records_of(cluster).exists()
+
+
+def register_test_people(cluster: Cluster) -> None:
+    """Register a patient with records at the first hospital, and a physician at the second, if there is one.
+
+    Raises:
+        CareTraceError: a command was refused. People who are already registered are not changed.
+    """
+    home, other = cluster.places[0], cluster.places[1 % len(cluster.places)]
+    stage, wallet = Stage(cluster.folder), ("--wallet", str(wallet_of(cluster)))
+    for place in cluster.places:
+        about = {
+            "hospital": f"{place.name.title()} Hospital",
+            "contact": f"Privacy office, privacy@{place.name}.example",
+        }
+        Node(place.name, place.socket, _TIMEOUT_S).post("/v1/staff", about, Json)
+    if not is_registered(cluster, home, "patient"):
+        stage.run("patient", "register", "--as", "patient", "--node", home.name, *wallet, show=False)
+    if not is_registered(cluster, other, "practitioner"):
+        enrol = ("practitioner", "enrol", "practitioner", "--role", "physician", "--name", PHYSICIAN_NAME)
+        stage.run(*enrol, "--node", other.name, *wallet, show=False)
+    records = _records_of(cluster)
+    stage.run("record", "import", str(records), "--patient", "patient", "--node", home.name, *wallet, show=False)
+    records.unlink()
+
+
+def _records_of(cluster: Cluster) -> Path:
+    return wallet_of(cluster) / "records.json"
+
+
+def did_of(cluster: Cluster, name: str) -> str:
+    """Return the DID of a test person, by the name of their key."""
+    return encode_did(load_key_file(wallet_of(cluster) / f"{name}.key").public["signing"])
+
+
+def is_registered(cluster: Cluster, place: NodePlace, name: str) -> bool:
+    """Return whether a node knows a test person."""
+    try:
+        Node(place.name, place.socket, _TIMEOUT_S).get(f"/v1/people/{quote(did_of(cluster, name))}", Json)
+    except CareTraceError as error:
+        if error.exit_code is Exit.NOT_FOUND:
+            return False
+        raise
+    return True
+
+
+def _few_records(bundle: dict[str, Any]) -> dict[str, Any]:
+    taken = [entry for entry in bundle["entry"] if _is_taken(entry["resource"])]
+    for entry in taken:
+        if entry["resource"]["resourceType"] == "Patient":
+            # With its own number, no other patient could have this file: a hospital gives each number to one patient.
+            entry["resource"]["identifier"] = [{"system": NUMBER_SYSTEM, "value": PATIENT_NUMBER}]
+    measured = next(entry for entry in taken if _EARLIER in _codes(entry["resource"]))
+    return {**bundle, "entry": taken + [_earlier(measured, *values) for values in _EARLIER_VALUES]}
+
+
+def _codes(resource: dict[str, Any]) -> set[str]:
+    return {coding["code"] for coding in resource.get("code", {}).get("coding", ())}
+
+
+def _is_taken(resource: dict[str, Any]) -> bool:
+    return resource["resourceType"] in _RESOURCES or bool(_codes(resource) & _RESULTS)
+
+
+def _earlier(entry: dict[str, Any], day: str, value: float) -> dict[str, Any]:
+    """Return a result with an earlier date and value, so that the pages can show a trend."""
+    quantity = {**entry["resource"]["valueQuantity"], "value": value}
+    resource = {**entry["resource"], "effectiveDateTime": day, "valueQuantity": quantity}
+    return {**entry, "fullUrl": f"{entry['fullUrl']}-{day}", "resource": resource}

@@ -1,0 +1,34 @@
+"""Changes the past in a node's database, and lets the verification find it."""
+
+import shutil
+from typing import TYPE_CHECKING
+
+from caretrace.answers.ledger import LedgerDamage
+from cli.ledger import verify_folder
+from testnet.cluster import Cluster, ClusterError, NodePlace, stop_node
+
+if TYPE_CHECKING:
+    from testnet.dishonesty import Tampered
+
+
+def tamper_with(cluster: Cluster, place: NodePlace) -> "tuple[Tampered, LedgerDamage]":
+    """Stop a node, forge its ledger, and verify it. The forged ledger is removed, so the node fetches the true one.
+
+    Raises:
+        ClusterError: the ledger has no transaction, or the verification has found nothing.
+    """
+    # Imported late: it loads the contracts and LevelDB.
+    from testnet.dishonesty import deny_newest
+
+    stop_node(place)
+    data, genesis = place.home / "data", cluster.folder / "genesis.json"
+    tampered = deny_newest(data, genesis.read_bytes())
+    if tampered is None:
+        raise ClusterError(f"the ledger of {place.name} has no transaction to tamper with; register a patient first")
+    try:
+        found = verify_folder(data, genesis).first_bad
+    finally:
+        shutil.rmtree(data / "ledger")
+    if found is None:
+        raise ClusterError(f"the verification did not find what was changed in block {tampered.height}")
+    return tampered, LedgerDamage(height=found.height, area=found.area, why=found.why)

@@ -1,0 +1,225 @@
+"""The web servers of the tour: ``python -m testnet.tour.server FOLDER FIRST_PORT``.
+
+They are relays like that of ``caretrace web``, with its guards: they listen on loopback, refuse other hosts and
+origins, and need a session cookie. They share one session, and the code in the address works more than once.
+
+The first serves the tour's page, and the staff's pages of the first hospital. Each of the others is a door: it serves a
+hospital's pages to one test person. A browser keeps one key for each port, so all of them can be signed in at once.
+"""
+
+import os
+import signal
+import sys
+import threading
+from hmac import compare_digest
+from pathlib import Path
+
+import msgspec
+
+from caretrace.client.errors import CareTraceError
+from caretrace.client.http import Connection, DistantConnection, Node
+from caretrace.keys.keyfile import KeyFileMissingError
+from caretrace.keys.private_file import write_private
+from caretrace.protocol.versions import PROTOCOL_HEADER
+from cli.web import Exchange, Relay, RelayRequest, relayed_answers
+from node.config import Home
+from testnet.cluster import HOST, NodePlace, load_cluster
+from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, VISITOR, Character
+from testnet.tour.process import TOUR_PORTS, address_file
+from testnet.tour.state import WEEK, Tour
+from testnet.tour.steps import STEPS
+
+_DOORS = {"patient": PATIENT, "physician": PHYSICIAN, "visitor": VISITOR, "pharmacist": PHARMACIST}
+_ROOT = Path(__file__).resolve().parents[2]
+_WEB = "/testnet/tour/web"
+# The files have the same paths as in the source tree, so that their imports hold in both.
+_FOLDERS = (f"{_WEB}/", "/node/web/")
+_MEDIA_TYPES = {".css": "text/css", ".html": "text/html", ".js": "text/javascript", ".svg": "image/svg+xml"}
+_POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
+    "form-action 'none'; require-trusted-types-for 'script'; trusted-types caretrace lit-html"
+)
+_SIGNED_HEADERS = ("Signature", "Signature-Input", "Content-Digest", PROTOCOL_HEADER)
+_TIMEOUT_S = 30.0
+_LOOK_S = 1.0
+
+
+class _TourRelay(Relay):
+    first_page = "/"
+    how_to_enter = 'Open the whole address that "caretrace testnet status" prints.'
+
+    def __init__(self, port: int, exchange: Exchange, tour: Tour, request: type[RelayRequest]) -> None:
+        super().__init__(port, exchange, {})
+        self.RequestHandlerClass = request
+        self.tour = tour
+        self.session = tour.state.session
+
+    def use_code(self, code: str) -> bool:
+        return compare_digest(code.encode(), self.tour.state.code.encode())
+
+
+class _FileRequest(RelayRequest):
+    def send_file(self, path: str, policy: str = "frame-ancestors 'none'") -> None:
+        """Send a file of the pages from the disk, so that the tour's page also loads while a node is stopped."""
+        file = _ROOT / path.lstrip("/")
+        # Attack: a path with ".." leads to other files. Percent signs are not decoded.
+        if ".." in path or file.suffix not in _MEDIA_TYPES or not os.path.isfile(file):
+            self._refuse(404, "web.not_found", "there is no such file")
+            return
+        headers = {"Content-Security-Policy": f"{_POLICY}; {policy}"}
+        self._send(200, f"{_MEDIA_TYPES[file.suffix]}; charset=utf-8", file.read_bytes(), headers)
+
+
+# --- The page ---------------------------------------------------------------------------------------------------------
+
+
+class _Page(_TourRelay):
+    def __init__(self, port: int, tour: Tour) -> None:
+        place = tour.cast.place(0)
+        node = Node(place.name, place.socket, _TIMEOUT_S)
+        super().__init__(port, node.exchange, tour, _PageRequest)
+        self.doors: dict[str, str] = {}
+        self.answers = {
+            **relayed_answers(Home(place.home), node),
+            "/tour": lambda: tour.describe() | {"doors": self.doors},
+        }
+
+
+class _PageRequest(_FileRequest):
+    server: _Page
+
+    def serve(self) -> None:
+        if self.command == "POST" and self.path.startswith("/tour/"):
+            self._begin(self.path.removeprefix("/tour/"))
+        elif self.path == "/":
+            self.send_file(
+                f"{_WEB}/index.html", f"frame-ancestors 'none'; frame-src {' '.join(self.server.doors.values())}"
+            )
+        elif self.path.startswith(_FOLDERS):
+            self.send_file(self.path)
+        else:
+            super().serve()
+
+    def _begin(self, name: str) -> None:
+        if self._body(0) is None:
+            return
+        if name != WEEK and name not in STEPS:
+            self._refuse(404, "tour.unknown_step", "the tour has no such step")
+        elif self.server.tour.begin(name):
+            self._send(202, "text/plain", b"", {})
+        else:
+            self._refuse(409, "tour.busy", "another step is running")
+
+
+# --- The doors --------------------------------------------------------------------------------------------------------
+
+
+class _PublicPort(Node):
+    """A node's port for people. There it checks their signatures, and shows them only what they may see."""
+
+    def __init__(self, place: NodePlace) -> None:
+        super().__init__(place.name, Path(place.http), _TIMEOUT_S)
+        self._port = int(place.http.rpartition(":")[2])
+
+    def _connection(self, timeout_s: float) -> Connection:
+        return DistantConnection(HOST, self._port, timeout_s, is_encrypted=False)
+
+
+class _Door(_TourRelay):
+    def __init__(self, port: int, page: _Page, person: Character) -> None:
+        self.place = page.tour.cast.place(person.hospital)
+        super().__init__(port, _PublicPort(self.place).exchange, page.tour, _DoorRequest)
+        self.person = person
+        self.cookie = page.cookie
+        self.framing = f"frame-ancestors {page.origin}"
+
+
+class _DoorRequest(_FileRequest):
+    server: _Door
+
+    def serve(self) -> None:
+        path = self.path.partition("?")[0]
+        if path == "/":
+            self._send_first_page()
+        elif path == "/door":
+            self.send_file(f"{_WEB}/door.html", self.server.framing)
+        elif path == "/door/person":
+            self._send_person()
+        elif path.startswith(_FOLDERS):
+            self.send_file(path)
+        else:
+            super().serve()
+
+    def headers_for_node(self) -> dict[str, str]:
+        signed = {name: value for name in _SIGNED_HEADERS if (value := self.headers.get(name))}
+        return self.sent_on() | signed
+
+    def _send_person(self) -> None:
+        person = self.server.person
+        try:
+            file = self.server.tour.cast.key_file(person)
+        except KeyFileMissingError:
+            self._refuse(409, "tour.too_early", f"{person.name} is not enrolled yet. Open the tour first.")
+            return
+        secrets = {use: secret.hex() for use, secret in file.open_secrets(None).items()}
+        content = {"kind": file.kind, "role": person.role, "secrets": secrets}
+        self._send(200, "application/json", msgspec.json.encode(content), {})
+
+    def _send_first_page(self) -> None:
+        """Send the node's page with two changes: the tour may show it in a frame, and it signs for the node's URL."""
+        try:
+            with self.server.exchange("GET", "/", None, {}, _TIMEOUT_S) as (_, response):
+                page, policy = response.read(), response.getheader("Content-Security-Policy", "")
+        except CareTraceError:
+            words = f"{self.server.place.name} does not answer. Start it in the tour, and reload this page."
+            self._send(502, "text/plain", words.encode(), {})
+            return
+        page = page.replace(b"<html ", f'<html data-node="http://{self.server.place.http}" '.encode(), 1)
+        headers = {"Content-Security-Policy": policy.replace("frame-ancestors 'none'", self.server.framing)}
+        self._send(200, "text/html; charset=utf-8", page, headers)
+
+
+# --- The process ------------------------------------------------------------------------------------------------------
+
+
+def _listen(tour: Tour, ports: list[int]) -> list[Relay]:
+    page = _Page(ports[0], tour)
+    doors = {name: _Door(port, page, person) for (name, person), port in zip(_DOORS.items(), ports[1:], strict=True)}
+    page.doors = {name: door.origin for name, door in doors.items()}
+    return [page, *doors.values()]
+
+
+def _open_servers(tour: Tour, first_port: int) -> list[Relay]:
+    """Listen on the ports that the user wants. Otherwise prefer those of the last time, which open pages still use."""
+    if first_port:
+        try:
+            return _listen(tour, list(range(first_port, first_port + TOUR_PORTS)))
+        except OSError as error:
+            sys.exit(f"cannot listen on {TOUR_PORTS} ports from {first_port} on: {error.strerror}; change --tour-port")
+    try:
+        return _listen(tour, tour.state.ports or [0] * TOUR_PORTS)
+    except OSError:
+        return _listen(tour, [0] * TOUR_PORTS)
+
+
+def main(folder: Path, first_port: int) -> None:
+    """Serve until SIGTERM, or until somebody removes the network's folder."""
+    cluster = load_cluster(folder)
+    tour = Tour(cluster)
+    servers = _open_servers(tour, first_port)
+    tour.state.ports = [server.port for server in servers]
+    tour.save()
+    for server in servers:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+    ending = threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: ending.set())
+    write_private(address_file(cluster), f"{servers[0].origin}/#{tour.state.code}".encode(), replace=True)
+    while not ending.wait(_LOOK_S) and address_file(cluster).exists():
+        pass
+    with tour.cast.uninterrupted:
+        # This also ends the commands of the week. Nodes have process groups of their own.
+        os.killpg(os.getpid(), signal.SIGKILL)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]), int(sys.argv[2]))

@@ -1,0 +1,100 @@
+"""An invented week in the record system of the test patient's hospital, as CSV.
+
+Two wards look at their own patients. One nurse of the maternity ward also looks at the test patient, her neighbour, at
+night.
+"""
+
+import csv
+from collections.abc import Iterable, Iterator, Sequence
+from datetime import date
+from io import StringIO
+from typing import NamedTuple
+
+from testnet.people import PATIENT_NUMBER
+from testnet.tour.chart import ADMITTED, DISCHARGED, moment
+
+
+class _Employee(NamedTuple):
+    login: str
+    name: str
+    role: str
+    department: str
+    street: str
+
+
+class _Inpatient(NamedTuple):
+    number: str
+    name: str
+    born: str
+    street: str
+    department: str
+    admitted: int
+    discharged: int
+
+
+_WARD, _MATERNITY = "Ward 3", "Maternity"
+_CURIOUS = _Employee("nfalk", "Nora Falk", "Nurse", _MATERNITY, "12 Alder Road")
+_STAFF = (
+    _Employee("mokafor", "Miriam Okafor", "Physician", _WARD, "3 Quay Street"),
+    _Employee("tberg", "Tomas Berg", "Nurse", _WARD, "41 Mill Lane"),
+    _Employee("pnair", "Priya Nair", "Nurse", _WARD, "8 Orchard Way"),
+    _Employee("eweiss", "Eva Weiss", "Physician", _MATERNITY, "19 Castle Hill"),
+    _Employee("jcosta", "Joana Costa", "Midwife", _MATERNITY, "5 Brook Close"),
+    _CURIOUS,
+)
+_PATIENTS = (
+    _Inpatient(PATIENT_NUMBER, "Ives Dummett", "1961-06-03", _CURIOUS.street, _WARD, ADMITTED, DISCHARGED),
+    _Inpatient("1002", "Karl Roth", "1948-02-11", "7 Station Road", _WARD, 7, 4),
+    _Inpatient("1003", "Yusuf Demir", "1955-09-27", "22 Linden Avenue", _WARD, 5, 1),
+    _Inpatient("1004", "Greta Holm", "1939-12-05", "1 Harbour View", _WARD, 3, 1),
+    _Inpatient("1005", "Mei Tanaka", "1994-04-18", "60 Park Row", _MATERNITY, 7, 4),
+    _Inpatient("1006", "Sara Novotny", "1990-08-30", "14 Meadow Drive", _MATERNITY, 4, 1),
+)
+_TASKS = {"Physician": "Ward round", "Nurse": "Medicines", "Midwife": "Notes"}
+# Days ago, hour, minute, and what she has opened.
+_CURIOSITY = ((5, 2, 14, "Diagnoses"), (3, 3, 2, "Laboratory results"), (1, 1, 47, "Discharge letter"))
+_TOWN = ("10115", "Northtown")
+
+
+def accesses(today: date) -> str:
+    """Return the log of the seven days before today."""
+    curious = [
+        _line(moment(today, days_ago, hour, minute), PATIENT_NUMBER, _CURIOUS, what)
+        for days_ago, hour, minute, what in _CURIOSITY
+    ]
+    return _table(("time", "patient", "login", "name", "role", "what"), sorted([*_rounds(today), *curious]))
+
+
+def tables(today: date) -> dict[str, str]:
+    """Return the tables for ``caretrace officer import``, by their kind."""
+    staff = [(each.login, *each.name.split(), each.department, each.street, *_TOWN) for each in _STAFF]
+    patients = [(each.number, *each.name.split(), each.born, each.street, *_TOWN) for each in _PATIENTS]
+    stays = [
+        (each.number, moment(today, each.admitted, 7), moment(today, each.discharged, 11), each.department)
+        for each in _PATIENTS
+    ]
+    return {
+        "staff": _table(("id", "given", "family", "department", "street", "postcode", "town"), staff),
+        "patients": _table(("number", "given", "family", "born", "street", "postcode", "town"), patients),
+        "encounters": _table(("patient", "start", "end", "department"), stays),
+    }
+
+
+def _rounds(today: date) -> Iterator[tuple[str, ...]]:
+    for bed, patient in enumerate(_PATIENTS):
+        team = [each for each in _STAFF if each.department == patient.department]
+        for days_ago in range(patient.discharged, patient.admitted + 1):
+            for turn, employee in enumerate(team):
+                yield _line(
+                    moment(today, days_ago, 8 + turn, 7 * bed + 4), patient.number, employee, _TASKS[employee.role]
+                )
+
+
+def _line(when: str, patient: str, employee: _Employee, what: str) -> tuple[str, ...]:
+    return when, patient, employee.login, employee.name, employee.role, what
+
+
+def _table(titles: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    text = StringIO()
+    csv.writer(text).writerows([titles, *rows])
+    return text.getvalue()

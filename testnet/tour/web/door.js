@@ -1,0 +1,16 @@
+// Signs this door's test person in, and goes on to the page that the address names.
+import { unhex } from '../../../node/web/js/bytes.js';
+import { keepPerson, kept } from '../../../node/web/js/keyring.js';
+import { personWith } from '../../../node/web/js/keys.js';
+import { getOpen } from '../../../node/web/js/node.js';
+
+try {
+  const { kind, role, secrets } = await (await getOpen('/door/person')).json();
+  const me = await personWith(kind, { signing: unhex(secrets.signing), sealing: unhex(secrets.sealing) });
+  const [before] = await kept();
+  // Somebody who is signed in already keeps what they have changed, such as a new key.
+  if (before?.did !== me.did) await keepPerson(kind === 'patient' ? me : { ...me, role });
+  location.replace(`/${location.hash}`);
+} catch (error) {
+  document.querySelector('main')?.append(error instanceof Error ? error.message : String(error));
+}

@@ -1,0 +1,27 @@
+// The map and the newest blocks of the network's page, as the first hospital sees them.
+import { getOpen, pause } from '../../../node/web/js/node.js';
+import { Names } from '../../../node/web/pages/names.js';
+import { overview } from '../../../node/web/pages/network/overview.js';
+import { words } from '../../../node/web/words/words.js';
+
+const AGAIN_S = 2;
+
+/** @param {string} path */
+const source = async (path) => (await getOpen(path)).json();
+
+/**
+ * Fill an element with the overview, as soon as the node answers. From then on the overview reports failures itself.
+ * @param {HTMLElement} place
+ */
+export async function showNetwork(place) {
+  for (;;) {
+    try {
+      const names = new Names(null, (await source('/v1/hospitals')).hospitals);
+      place.replaceChildren(await overview({ source, names, isOperator: true, addressOf: (height) => `/staff.html#block/${height}` }));
+      return;
+    } catch (error) {
+      place.textContent = words('tour.noMap', { why: error instanceof Error ? error.message : String(error) });
+      await pause(AGAIN_S);
+    }
+  }
+}

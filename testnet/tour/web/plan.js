@@ -1,0 +1,62 @@
+// What the tour offers, and what it shows beside each step.
+
+/**
+ * @typedef {{ code: string, message: string }} Failure
+ * @typedef {{ kind: string, height: number | null, facts: Record<string, string | number> }} TourEvent
+ * @typedef {{ events: TourEvent[], failure: Failure | null }} Outcome
+ * @typedef {object} Tour the answer of `GET /tour`
+ * @property {string | null} running the step that runs now, or `week`
+ * @property {{ name: string, is_running: boolean }[]} hospitals
+ * @property {string} patient her DID
+ * @property {Record<string, string>} packs
+ * @property {Record<string, Outcome | null>} chapters
+ * @property {Record<string, Outcome | undefined>} steps
+ * @property {Record<string, string>} doors the origin of each
+ */
+
+export const STEPS = ['refusal', 'consent', 'read', 'forgery', 'failure', 'tampering'];
+/** The steps that show on the two people's screens. The others show on the map. */
+export const ON_SCREENS = ['refusal', 'consent', 'read'];
+
+/** @param {Tour} tour */
+const chartPage = ({ patient }) => `patient/${encodeURIComponent(patient)}`;
+
+/**
+ * The address of each role's pages.
+ * @param {Tour} tour
+ */
+export const doorsOf = (tour) => ({
+  patient: `${tour.doors.patient}/door`,
+  physician: `${tour.doors.physician}/door#${chartPage(tour)}`,
+  officer: '/staff.html#inbox',
+  desk: '/staff.html#desk',
+  pharmacist: `${tour.doors.pharmacist}/door#counter`,
+  operator: '/staff.html#network',
+});
+
+/**
+ * The addresses of the patient's phone and of the physician's screen after a step. The chart can read records, so it is
+ * not shown between the consent and the read.
+ * @param {Tour} tour
+ * @param {string} step
+ */
+export const screensAfter = (tour, step) => ({
+  phone: `${tour.doors.patient}/door#${step === 'consent' ? 'allowed' : 'seen'}`,
+  desktop: `${tour.doors.visitor}/door#${['refusal', 'read'].includes(step) ? chartPage(tour) : 'patient'}`,
+});
+
+/**
+ * @param {Tour} tour
+ * @param {string} step
+ */
+export function stateOf({ running, steps }, step) {
+  if (running === step) return 'running';
+  if (!steps[step]) return 'new';
+  return steps[step].failure ? 'failed' : 'done';
+}
+
+/**
+ * The step to suggest: the first that has not been tried.
+ * @param {Tour} tour
+ */
+export const nextStep = (tour) => STEPS.find((step) => stateOf(tour, step) === 'new');

@@ -1,0 +1,161 @@
+"""The week of the test people, which fills the pages. The tour lives it when its page is first opened.
+
+Records and the hospital's own log are about earlier days. Everything on the ledger has the time at which it really
+happened. A chapter can run again after it has failed halfway.
+"""
+
+import json
+import secrets
+from collections.abc import Callable
+from datetime import date, timedelta
+
+from msgspec import Struct
+
+from caretrace.answers.members import ProposalPage
+from caretrace.client.http import Json, part_of
+from caretrace.client.wallet import Wallet
+from caretrace.protocol.gs1 import check_digit
+from node.config import Home, load_config
+from testnet.cluster import NodePlace
+from testnet.people import NUMBER_SYSTEM, is_registered, wallet_of
+from testnet.tour import chart, ward_log
+from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, RESCUER, VISITOR, Cast, Character
+from testnet.tour.process import tour_folder
+
+_CONSENT_LASTS = timedelta(days=180)
+_SOURCE = "test-ehr"
+_SOURCE_SETTINGS = f"""
+[log_sources.{_SOURCE}]
+system = "{NUMBER_SYSTEM}"
+silent_hours = 0
+columns = {{ time = "time", patient = "patient", who = "login", name = "name", role = "role", what = "what" }}
+"""
+_PREFIX = "9521234"  # GS1 keeps the prefixes with 952 for examples.
+_GTIN = f"0{_PREFIX}00001" + check_digit(f"0{_PREFIX}00001")
+_CATALOG = f"gtin,name,strength\n{_GTIN},Metformin tablets,500 mg\n"
+_MAKER = -2
+_PACKS_PER_LOT = 6
+
+
+class Week(Struct):
+    """The week's last day, and the barcodes of a ``genuine`` and a ``recalled`` pack on the pharmacy's shelf."""
+
+    today: date
+    packs: dict[str, str] = {}
+
+
+def people(cast: Cast, _week: Week) -> None:
+    """Enrol two more physicians and a pharmacist."""
+    wallet = Wallet(wallet_of(cast.cluster))
+    for person in (VISITOR, RESCUER, PHARMACIST):
+        place = cast.place(person.hospital)
+        if not wallet.path_of(person.key).exists():
+            wallet.create_key(person.key, "practitioner", passphrase=None)
+        if not is_registered(cast.cluster, place, person.key):
+            cast.client(person).people.enrol(person.role)
+        cast.run(place, "staff", "name", person.key, person.name)
+
+
+def records(cast: Cast, week: Week) -> None:
+    """Add a stay at the patient's hospital, and visits to her physician's clinic, which she permits to add them."""
+    clinic, patient = cast.place(PHYSICIAN.hospital), cast.client(PATIENT)
+    rules = [each.provision for each in patient.consents.of_patient() if each.status == "active"]
+    may_add = any(clinic.name in each.members and "correct" in each.actions for each in rules)
+    if not may_add and clinic != cast.place(PATIENT.hospital):
+        patient.consents.grant(to=clinic.name, purposes="TREAT", actions="correct", until=_CONSENT_LASTS)
+    for person, bundle in ((PATIENT, chart.stay(week.today)), (PHYSICIAN, chart.clinic(week.today))):
+        file = _write(cast, f"records-{person.key}.json", json.dumps(bundle))
+        cast.run(cast.place(person.hospital), "record", "import", file, "--patient", PATIENT.key)
+
+
+def own_log(cast: Cast, week: Week) -> None:
+    """Import the log of the hospital's record system, and the tables that the privacy officer needs."""
+    place = cast.place(PATIENT.hospital)
+    home = Home(place.home)
+    if _SOURCE not in load_config(home, {}).log_sources:
+        with home.config_file.open("a", encoding="utf-8") as settings:
+            settings.write(_SOURCE_SETTINGS)
+    cast.run(place, "audit", "import", _write(cast, "log.csv", ward_log.accesses(week.today)), "--source", _SOURCE)
+    for name, table in ward_log.tables(week.today).items():
+        cast.run(place, "officer", "import", name, _write(cast, f"{name}.csv", table), "--source", _SOURCE)
+
+
+def consent(cast: Cast, _week: Week) -> None:
+    """Have the patient permit her physician to read, and have him read."""
+    if not cast.consents_for(PHYSICIAN):
+        cast.client(PATIENT).consents.grant(to=PHYSICIAN.key, purposes="TREAT", until=_CONSENT_LASTS)
+    _read_newest(cast, PHYSICIAN, {"laboratory": 3, "medication": 1}, purpose="TREAT")
+
+
+def emergency(cast: Cast, _week: Week) -> None:
+    """Have a physician of another hospital read without a consent."""
+    words = "Fainted at the railway station and is confused. I need her allergies and medicines."
+    opened = cast.client(RESCUER).emergencies.open(PATIENT.key, reason="OVRER", words=words)
+    _read_newest(cast, RESCUER, {"allergy": 2, "medication": 2}, case=opened.id)
+
+
+def recall(cast: Cast, week: Week) -> None:
+    """Have a hospital make two lots for the pharmacy, and recall one after the patient has got a pack of it."""
+    maker, pharmacy = cast.place(_MAKER), cast.place(PHARMACIST.hospital)
+    _grant_prefix(cast, maker)
+    cast.run(pharmacy, "product", "import", _write(cast, "products.csv", _CATALOG))
+    # New numbers for each attempt: the ledger keeps the packs of one that has failed.
+    batch, expiry = f"{secrets.randbelow(10_000):04}", week.today + timedelta(days=700)
+    lots = {"genuine": f"A{batch}", "recalled": f"B{batch}"}
+    serials = {lot: [f"{lot}{number:03}" for number in range(1, _PACKS_PER_LOT + 1)] for lot in lots.values()}
+    for lot, numbers in serials.items():
+        cast.run(maker, "product", "commission", *_packs(numbers), "--lot", lot, "--expiry", expiry.isoformat())
+    if maker != pharmacy:
+        everything = [serial for numbers in serials.values() for serial in numbers]
+        shipped = cast.run(maker, "product", "ship", "--to", pharmacy.name, *_packs(everything))
+        cast.run(pharmacy, "product", "receive", shipped["shipment"])
+    cast.run(pharmacy, "product", "dispense", *_packs(serials[lots["recalled"]][-1:]), "--patient", PATIENT.key)
+    cast.run(maker, "product", "recall", "--gtin", _GTIN, "--lot", lots["recalled"])
+    week.packs = {kind: f"(01){_GTIN}(17){expiry:%y%m%d}(10){lot}(21){serials[lot][0]}" for kind, lot in lots.items()}
+
+
+CHAPTERS: dict[str, Callable[[Cast, Week], None]] = {
+    chapter.__name__: chapter for chapter in (people, records, own_log, consent, emergency, recall)
+}
+
+
+def _write(cast: Cast, name: str, content: str) -> str:
+    path = tour_folder(cast.cluster) / name
+    path.write_text(content, encoding="utf-8")
+    return str(path)
+
+
+def _read_newest(
+    cast: Cast, reader: Character, counts: dict[str, int], *, purpose: str | None = None, case: str | None = None
+) -> None:
+    """Read the newest records of some categories that the patient's own hospital holds."""
+    holder = cast.place(PATIENT.hospital).name
+    held = [each for each in cast.client(PATIENT).records.of_patient() if each.custodian == holder]
+    client = cast.client(reader)
+    for category, count in counts.items():
+        for record in [each.record for each in held if each.category == category][:count]:
+            client.records.read(record, purpose=purpose, case=case)
+
+
+def _packs(serials: list[str]) -> list[str]:
+    return ["--gtin", _GTIN, *(f"--serial={serial}" for serial in serials)]
+
+
+def _grant_prefix(cast: Cast, maker: NodePlace) -> None:
+    """Have the members vote that a hospital makes products, unless they have already."""
+    for voter in (place for place in cast.cluster.places if place.pid is not None):
+        cast.catch_up(voter)
+        if _has_prefix(cast, voter):
+            return
+        key = ("--key", str(cast.cluster.folder / "cold" / f"{voter.name}-organisation.key"))
+        proposals = cast.node(voter).get("/v1/proposals", ProposalPage).proposals
+        proposal = next((each for each in proposals if (each.status, each.change.prefix) == ("open", _PREFIX)), None)
+        if proposal is None:
+            cast.run(voter, "members", "propose", "prefix", maker.name, _PREFIX, *key)
+        elif all(vote.member != voter.name for vote in proposal.votes):
+            cast.run(voter, "members", "vote", proposal.proposal, *key)
+
+
+def _has_prefix(cast: Cast, place: NodePlace) -> bool:
+    prefixes = part_of(cast.node(place).get("/v1/products/rights", Json), "prefixes", list[Json])
+    return any(each["prefix"] == _PREFIX for each in prefixes)
