@@ -199,7 +199,7 @@ def verify(folder: Path, key_file: Path | None, node_passphrase_file: Path | Non
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder to create; it must not exist, or be empty.")
 @passphrase
 def restore(folder: Path, key_file: Path, name: str | None, home: Path | None, passphrases: Passphrases) -> Answer:
-    """Create a node's home from a backup.
+    """Restore a node's home from a backup.
 
     When you start the node, it fetches the ledger from the other members, destroys records that were erased since, and
     serves the others again. It votes once its organisation has appointed new keys. If the command is interrupted, run

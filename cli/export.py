@@ -86,8 +86,8 @@ def export_records(
 ) -> Answer:
     """Read all records of a patient that you may read, and write each to a file.
 
-    Of a corrected record, you get the newest version. From protocol version 2 on, up to 64 records of a hospital share
-    one permit. The patient's trail shows each record.
+    Of a corrected record, you get the newest version. Up to 64 records of a hospital share one permit. The patient's
+    trail shows each record.
     """
     key, did = session.only_key(reader), find_did(session, who)
     if code is None and case_id is None and did == encode_did(key.did):

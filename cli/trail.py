@@ -106,7 +106,7 @@ _without = click.option("--without", type=_Kinds(), default=frozenset(), help=f"
     },
 )
 def audit() -> None:
-    """Trails of accesses and changes; each line has a receipt."""
+    """Audit trails of accesses and changes; each line has a receipt."""
 
 
 @audit.command(
