@@ -166,7 +166,7 @@ class _DoorRequest(_FileRequest):
         self._send(200, "application/json", msgspec.json.encode(content), {})
 
     def _send_first_page(self) -> None:
-        """Send the node's page with two changes: the tour may show it in a frame, and it signs for the node's URL."""
+        """Send the node's page with three changes: it signs for the node's URL, may be framed, and has a spotlight."""
         try:
             with self.server.exchange("GET", "/", None, {}, _TIMEOUT_S) as (_, response):
                 page, policy = response.read(), response.getheader("Content-Security-Policy", "")
@@ -175,6 +175,7 @@ class _DoorRequest(_FileRequest):
             self._send(502, "text/plain", words.encode(), {})
             return
         page = page.replace(b"<html ", f'<html data-node="http://{self.server.place.http}" '.encode(), 1)
+        page = page.replace(b"</head>", f'<script type="module" src="{_WEB}/spotlight.js"></script></head>'.encode(), 1)
         headers = {"Content-Security-Policy": policy.replace("frame-ancestors 'none'", self.server.framing)}
         self._send(200, "text/html; charset=utf-8", page, headers)
 

@@ -3,6 +3,7 @@
 A step first does what it depends on, so the steps work in any order, and more than once.
 """
 
+import json
 import time
 from collections.abc import Callable, Iterator
 from datetime import timedelta
@@ -139,6 +140,16 @@ def _ask(cast: Cast) -> Iterator[Event]:
         yield Event("permitted", reading.permitted.height)
         signing = {"signers": len(reading.served.validators), "hospitals": len(cast.cluster.places)}
         yield Event("served", reading.served.height, {"hospital": holder, **signing})
+        yield Event("opened", facts={"content": _result_in(reading.content)})
+
+
+def _result_in(content: bytes) -> str:
+    """Return a measurement in words. People may have added any other record, which gets only its size."""
+    try:
+        result = json.loads(content)
+        return "{} {value} {unit}".format(result["code"]["text"], **result["valueQuantity"])
+    except (ValueError, KeyError, TypeError):
+        return f"{len(content)} bytes"
 
 
 def _signer(cast: Cast, person: Character) -> Person:

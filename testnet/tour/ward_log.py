@@ -17,6 +17,7 @@ from testnet.tour.chart import ADMITTED, DISCHARGED, moment
 class _Employee(NamedTuple):
     login: str
     name: str
+    born: str
     role: str
     department: str
     street: str
@@ -33,13 +34,13 @@ class _Inpatient(NamedTuple):
 
 
 _WARD, _MATERNITY = "Ward 3", "Maternity"
-_CURIOUS = _Employee("nfalk", "Nora Falk", "Nurse", _MATERNITY, "12 Alder Road")
+_CURIOUS = _Employee("nfalk", "Nora Falk", "1987-03-22", "Nurse", _MATERNITY, "12 Alder Road")
 _STAFF = (
-    _Employee("mokafor", "Miriam Okafor", "Physician", _WARD, "3 Quay Street"),
-    _Employee("tberg", "Tomas Berg", "Nurse", _WARD, "41 Mill Lane"),
-    _Employee("pnair", "Priya Nair", "Nurse", _WARD, "8 Orchard Way"),
-    _Employee("eweiss", "Eva Weiss", "Physician", _MATERNITY, "19 Castle Hill"),
-    _Employee("jcosta", "Joana Costa", "Midwife", _MATERNITY, "5 Brook Close"),
+    _Employee("mokafor", "Miriam Okafor", "1976-10-09", "Physician", _WARD, "3 Quay Street"),
+    _Employee("tberg", "Tomas Berg", "1991-01-15", "Nurse", _WARD, "41 Mill Lane"),
+    _Employee("pnair", "Priya Nair", "1984-07-02", "Nurse", _WARD, "8 Orchard Way"),
+    _Employee("eweiss", "Eva Weiss", "1969-05-28", "Physician", _MATERNITY, "19 Castle Hill"),
+    _Employee("jcosta", "Joana Costa", "1980-11-19", "Midwife", _MATERNITY, "5 Brook Close"),
     _CURIOUS,
 )
 _PATIENTS = (
@@ -67,14 +68,14 @@ def accesses(today: date) -> str:
 
 def tables(today: date) -> dict[str, str]:
     """Return the tables for ``caretrace officer import``, by their kind."""
-    staff = [(each.login, *each.name.split(), each.department, each.street, *_TOWN) for each in _STAFF]
+    staff = [(each.login, *each.name.split(), each.born, each.department, each.street, *_TOWN) for each in _STAFF]
     patients = [(each.number, *each.name.split(), each.born, each.street, *_TOWN) for each in _PATIENTS]
     stays = [
         (each.number, moment(today, each.admitted, 7), moment(today, each.discharged, 11), each.department)
         for each in _PATIENTS
     ]
     return {
-        "staff": _table(("id", "given", "family", "department", "street", "postcode", "town"), staff),
+        "staff": _table(("id", "given", "family", "born", "department", "street", "postcode", "town"), staff),
         "patients": _table(("number", "given", "family", "born", "street", "postcode", "town"), patients),
         "encounters": _table(("patient", "start", "end", "department"), stays),
     }

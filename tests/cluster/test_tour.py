@@ -15,7 +15,7 @@ from tests.support.touring import TourClient, link_of, open_tour, press_step
 
 pytestmark = pytest.mark.cluster
 
-READ = ["permitted", "served"]
+READ = ["permitted", "served", "opened"]
 
 
 @pytest.fixture(scope="module")
@@ -69,7 +69,7 @@ def test_one_address_leads_to_a_consent_a_read_and_its_block(network: RunningNet
         check(browser)
         assert "have refused" in press_step(browser, "refusal")
         assert "has signed a consent" in press_step(browser, "consent")
-        assert "The read is on the ledger" in press_step(browser, "read")
+        assert "Dr Novak reads: Potassium 5.5 mmol/L" in press_step(browser, "read")
         with browser.inside(".desktop iframe"):
             browser.see("main", "Ives Dummett")
         with browser.inside(".phone iframe"):

@@ -10,7 +10,7 @@ try {
   const [before] = await kept();
   // Somebody who is signed in already keeps what they have changed, such as a new key.
   if (before?.did !== me.did) await keepPerson(kind === 'patient' ? me : { ...me, role });
-  location.replace(`/${location.hash}`);
+  location.replace(`/${location.search}${location.hash}`);
 } catch (error) {
   document.querySelector('main')?.append(error instanceof Error ? error.message : String(error));
 }

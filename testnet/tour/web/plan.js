@@ -41,7 +41,7 @@ export const doorsOf = (tour) => ({
  * @param {string} step
  */
 export const screensAfter = (tour, step) => ({
-  phone: `${tour.doors.patient}/door#${step === 'consent' ? 'allowed' : 'seen'}`,
+  phone: `${tour.doors.patient}/door?spotlight=Novak#${step === 'consent' ? 'allowed' : 'seen'}`,
   desktop: `${tour.doors.visitor}/door#${['refusal', 'read'].includes(step) ? chartPage(tour) : 'patient'}`,
 });
 

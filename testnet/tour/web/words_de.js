@@ -54,6 +54,7 @@ export default {
   'tour.event.granted_before': 'Ihre Einwilligung gilt bereits.',
   'tour.event.permitted': 'Die Häuser haben die Einwilligung geprüft und erlauben den Abruf.',
   'tour.event.served': 'Der Abruf ist festgehalten, signiert von {signers} der {hospitals} Häuser. Erst dann gab {hospital} den Schlüssel heraus.',
+  'tour.event.opened': 'Dr. Novak liest: {content}.',
   'tour.event.forged': 'Sie hat eine Einwilligung in Ives’ Namen geschrieben und mit ihrem eigenen Schlüssel signiert.',
   'tour.event.rejected': '{rejecting} von {hospitals} Häusern haben sie erhalten. Jedes hat die Signatur abgewiesen.',
   'tour.event.killed': 'Der Knoten von {hospital} wurde hart beendet. Die anderen machen weiter.',
