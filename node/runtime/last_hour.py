@@ -67,8 +67,8 @@ class Recorder:
     async def run(self, observe: Callable[[], Observation]) -> None:
         """Look at the network each second, until cancelled."""
         while True:
+            await trio.sleep(LOOK_EVERY_S)  # First, because the engine may start after this task.
             self.on_observation(observe())
-            await trio.sleep(LOOK_EVERY_S)
 
     def on_observation(self, seen: Observation) -> None:
         """Note the lag, and what has changed since the last look."""

@@ -69,6 +69,14 @@ def test_blocks_that_are_fetched_late_count_at_their_own_time() -> None:
     assert (node.figures("calls"), node.figures("lag")) == ([2, 1], [None, 2])
 
 
+async def test_the_first_look_comes_after_the_other_tasks_have_started(autojump_clock) -> None:
+    looks = []
+    with trio.move_on_after(1.5):
+        await Node().recorder.run(lambda: looks.append(trio.current_time()) or WELL)
+
+    assert looks == [1]
+
+
 async def test_the_slowest_call_of_this_node_sets_the_time_to_commit(autojump_clock) -> None:
     node = Node()
     node.recorder.on_accepted(b"slow")
