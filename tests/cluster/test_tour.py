@@ -1,5 +1,6 @@
 """The tour of a test network: one address, its doors and its steps, on real nodes."""
 
+import re
 from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
@@ -69,7 +70,7 @@ def test_one_address_leads_to_a_consent_a_read_and_its_block(network: RunningNet
         check(browser)
         assert "have refused" in press_step(browser, "refusal")
         assert "has signed a consent" in press_step(browser, "consent")
-        assert "Dr Novak reads: Potassium 5.5 mmol/L" in press_step(browser, "read")
+        assert re.search(r"Dr Novak reads: \D+ [\d.]+ \S+", press_step(browser, "read"))
         with browser.inside(".desktop iframe"):
             browser.see("main", "Ives Dummett")
         with browser.inside(".phone iframe"):

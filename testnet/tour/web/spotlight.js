@@ -1,5 +1,5 @@
 // Scrolls a page in the tour's frame to the first mention of a name, which the address gives as `?spotlight=NAME`.
-const name = new URLSearchParams(location.search).get('spotlight');
+const wanted = new URLSearchParams(location.search).get('spotlight');
 const main = document.querySelector('main');
 
 /**
@@ -15,9 +15,9 @@ function firstWith(root, text) {
   return null;
 }
 
-if (name && main) {
+if (wanted && main) {
   const watching = new MutationObserver(() => {
-    const found = main.hasAttribute('aria-busy') ? null : firstWith(main, name);
+    const found = main.hasAttribute('aria-busy') ? null : firstWith(main, wanted);
     if (!found) return;
     watching.disconnect();
     // Not scrollIntoView, which would also move the tour's page.
