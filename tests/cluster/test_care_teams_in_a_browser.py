@@ -61,7 +61,7 @@ def test_what_was_chosen_stays_when_somebody_is_named_by_their_code(network: Run
         phone.press("#let-in")
         phone.press("#grant .choice", "Only laboratory results")
         phone.press("#grant .choice", "A year")
-        phone.press("#grant summary", "by their code")
+        phone.press("#grant summary", "by name or code")
         ben = network.ask("key", "show", "ben")["did"]
         phone.press("#grant .choice", "West Hospital")
         phone.write("#by-code [name=code]", f"{ben}{ENTER}")  # As a scanner does.

@@ -5,10 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster.test_pages_in_a_browser import check, own_code
+from tests.cluster.test_pages_in_a_browser import PHONE, check, own_code
+from tests.cluster.test_pages_when_things_go_wrong import sign_in
 from tests.cluster.test_registering_in_a_browser import NOT_KNOWN_YET, PASSPHRASE
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
+from tests.support.desk import add_person, scan_phone, search
 from tests.support.running_network import RunningNetwork, running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -27,82 +29,140 @@ def ask(town: RunningNetwork, command: str) -> dict:
     return town.ask(*command.split(), "--node", "north")
 
 
-def make_file(desk: Browser, given: str, born: str) -> str:
-    desk.press("nav a", "Desk")
-    desk.press("summary", "has no key yet")
-    desk.write("#find-file [name=name]", f"{given} Meyer")
-    desk.write("#find-file [name=birth_date]", born)
-    desk.press("#find-file button")
-    desk.press("#files .register")
-    return desk.see("#files .code")
+def open_letter(desk: Browser) -> str:
+    """Return the link in the letter of the person at the desk."""
+    desk.press("#to-letter")
+    desk.see("#letter", "This letter alone opens nothing")
+    check(desk)
+    assert "did:" not in desk.see("main")
+    link = str(desk.run("return document.querySelector('#letter').dataset.link"))
+    desk.press("#step-back")
+    return link
 
 
-def test_a_patient_claims_their_file_on_their_phone_and_the_hospital_knows_who_has_checked(
+def claim(desk: Browser, phone: Browser, name: str) -> None:
+    letters = phone.see("#code-for-desk strong")
+    scan_phone(desk, phone)
+    desk.see("#check", name)
+    desk.see("#check .only-guard", "Your check is the only guard against an impostor")
+    assert desk.see("#check .whole") == letters
+    assert not desk.run("return document.querySelector('#check').checkValidity()")
+    check(desk)
+    desk.press("#check .choice", "identity card")
+    desk.write("#check [name=by]", "Carla Roth")
+    desk.press("#confirm")
+    desk.see("#visitor h3", "The patient has their file")
+
+
+def make_key(phone: Browser) -> None:
+    phone.write("#register [name=passphrase]", PASSPHRASE)
+    phone.write("[name=again]", PASSPHRASE)
+    phone.press("#register button")
+
+
+def test_a_patient_without_a_phone_gets_a_letter_and_claims_their_file_later(
     town: RunningNetwork, tmp_path: Path
 ) -> None:
-    ask(town, "patient name 4712 --given Una --family Meyer --born 9.2.1951")
-    pages = {node["name"]: node["pages"] for node in town.ask("testnet", "status")["nodes"]}
     with browsing() as phone, staff_pages(town, "north") as desk:
-        did = make_file(desk, "Una", "9.2.1951")
+        desk.press("nav a", "Desk")
+        add_person(desk, "Una Meyer", "9.2.1951", "4712")
+        link = open_letter(desk)
         phone.keep_downloads(tmp_path)
-        phone.open(pages["north"])
+        phone.open(link.partition("#")[0].replace("localhost", "127.0.0.1"))  # This address has no passkeys.
+        phone.press("#new-here")
+        make_key(phone)
+        scan_phone(desk, phone)
+        desk.see("#said.wrong", "This person has a file already")
+        phone.press("#start-again")
+        phone.press("#start-again-sure")
+
         phone.press("#new-here")
         phone.press("#claim-file")
         phone.write("#register [name=old]", ask(town, "patient show pia")["did"])
-        phone.write("#register [name=passphrase]", PASSPHRASE)
-        phone.write("[name=again]", PASSPHRASE)
-        phone.press("#register button")
+        make_key(phone)
         phone.see("#register [role=alert]", "has a key already")
-        phone.write("#register [name=old]", did)
+        phone.write("#register [name=old]", link)
         phone.press("#register button")
-        letters = phone.see("#code-for-desk strong")
-
-        desk.write("#desk [name=code]", phone.run("return document.querySelector('#code-for-desk').dataset.code"))
-        desk.press("#desk button")
-        desk.see("#claim strong", "Una Meyer")
-        desk.see("#claim .only-guard", "Your check is the only guard against an impostor")
-        assert desk.see("#claim .whole") == letters
-        assert not desk.run("return document.querySelector('#claim').checkValidity()")
-        check(desk)
-        desk.press("#claim .choice", "identity card")
-        desk.write("#claim [name=by]", "Carla Roth")
-        desk.press("#confirm")
-        desk.see("#registered", "The patient has their file")
+        claim(desk, phone, "Una Meyer")
 
         phone.see("#said", "has registered you")
         check(phone, NOT_KNOWN_YET)
         phone.press("nav a", "Account")
-        assert own_code(phone) == did
-    assert [(each["by"], each["evidence"]) for each in ask(town, "patient checks 4712")["checks"]] == [
-        ("Carla Roth", "photo-id")
-    ]
+        checked = ask(town, "patient checks 4712")
+        assert own_code(phone) == checked["patient"]
+    assert [(each["by"], each["evidence"]) for each in checked["checks"]] == [("Carla Roth", "photo-id")]
 
 
-def test_the_desk_lets_a_parent_act_for_a_child_and_notes_an_objection(town: RunningNetwork) -> None:
-    ask(town, "patient name 4713 --given Kim --family Meyer --born 1.3.2020")
-    parent = ask(town, "patient show pia")["did"]
+def test_the_desk_adds_a_child_to_a_parents_account_and_the_child_takes_it_over_later(town: RunningNetwork) -> None:
+    ask(town, "patient name 4710 --given Pia --family Meyer --born 3.4.1990 --patient pia")
+    north = next(node["pages"] for node in town.ask("testnet", "status")["nodes"] if node["name"] == "north")
+    with browsing() as phone, staff_pages(town, "north") as desk:
+        add_a_child(desk)
+        child = ask(town, "patient checks 4713")["patient"]
+        (acting,) = ask(town, f"patient delegates {child}")["delegates"]
+        assert (acting["attested_by"], acting["until"][:4]) == (["north"], "2038")
+        town.add_record(child)
+
+        phone.resize(*PHONE)
+        sign_in(phone, north, town, "pia")
+        phone.press("#family summary", "Pia Meyer")
+        phone.press("#family button", "Kim Meyer")
+        phone.see("#acts", "Kim Meyer")
+        phone.press("nav a", "Sharing")
+        phone.press("#to-private")
+        phone.press("#topic-hiv")
+        phone.see("#said", "This topic is private now")
+        check(phone)
+        phone.press("#family summary", "Kim Meyer")
+        phone.press("#family button", "Pia Meyer")
+        phone.see("#family summary", "Pia Meyer")
+
+        search(desk, "Kim Meyer", "1.3.2020")
+        desk.press(".person", "File without a key")
+        phone.add_authenticator()
+        phone.open(open_letter(desk))  # The address differs from that of the parent's page, like another phone.
+        phone.write("#with-passkey [name=name]", "Kim")
+        phone.press("#with-passkey button")
+        claim(desk, phone, "Kim Meyer")
+        phone.see("#show-sheet")
+        phone.run("location.hash = 'private'")
+        phone.see("#topic-hiv[aria-checked=true]")
+        phone.run("location.hash = 'helpers'")
+        phone.see(f"[data-delegate='{acting['delegate']}']")
+
+
+def add_a_child(desk: Browser) -> None:
+    desk.press("nav a", "Desk")
+    search(desk, "Pia Meyer", "3.4.1990")
+    desk.press(".person", "Has an account")
+    desk.press("#add-child")
+    add_person(desk, "Kim Meyer", "1.3.2020", "4713", "#find-child")
+    desk.press("#parent .choice", "birth certificate")
+    desk.write("#parent [name=by]", "Carla Roth")
+    desk.see("#parent .only-guard")
+    check(desk)
+    desk.press("#appoint")
+    desk.see("#appointed", "Pia Meyer acts for Kim Meyer until March 1, 2038")
+
+
+def test_the_desk_corrects_a_number_and_notes_an_objection(town: RunningNetwork) -> None:
     with staff_pages(town, "north") as desk:
-        did = make_file(desk, "Kim", "1.3.2020")
-        desk.press("#files summary")
-        desk.write(".parent [name=parent]", parent)
-        desk.run("document.querySelector('.parent [name=until]').value = '2099-03-01'")
-        desk.press(".parent .choice", "birth certificate")
-        desk.write(".parent [name=by]", "Carla Roth")
-        desk.see(".parent .only-guard")
-        check(desk)
-        desk.press(".parent button")
-        desk.see("#said", "The parent now acts for the child")
-
+        desk.press("nav a", "Desk")
+        add_person(desk, "Ole Meyer", "5.6.1970", "4751")
+        desk.press("#correct")
+        desk.write("#visitor [name=number]", "4715")
+        desk.press("#visitor .patient-name button")
+        desk.see(".visitor", "number 4715")
+        open_letter(desk)
         desk.press("summary", "objects")
-        desk.write("#objection [name=number]", "4713")
+        desk.write("#objection [name=number]", "4715")
         desk.write("#objection [name=by]", "Carla Roth")
         desk.press("#objection button")
         desk.see("#said", "A file exists, and is now closed")
         check(desk)
 
-    (acting,) = ask(town, f"patient delegates {did}")["delegates"]
-    assert (acting["delegate"], acting["attested_by"], acting["until"][:4]) == (parent, ["north"], "2099")
-    assert ask(town, "patient checks 4713")["objected"]
+    assert ask(town, "patient checks 4715")["objected"]
+    assert [each["number"][-4:] for each in ask(town, "patient find Meyer --born 5.6.1970")["patients"]] == ["4715"]
 
 
 def test_a_physician_of_another_hospital_finds_a_stranger_who_never_had_a_key(town: RunningNetwork) -> None:

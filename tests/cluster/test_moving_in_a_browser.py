@@ -8,6 +8,7 @@ from tests.cluster.test_helping_in_a_browser import sign_in
 from tests.cluster.test_pages_in_a_browser import check
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import browsing
+from tests.support.desk import add_person, scan_phone
 from tests.support.running_network import running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -41,11 +42,11 @@ def test_a_patient_follows_her_physician_and_moves_with_the_new_hospitals_desk(t
         check(phone)
         with staff_pages(network, "east") as desk:
             desk.press("nav a", "Desk")
-            desk.write("#desk [name=code]", phone.run("return document.querySelector('#code-for-desk').dataset.code"))
-            desk.press("#desk button")
-            assert desk.see("#newcomer strong") == end
+            add_person(desk, "Pia Lind", "3.2.1950", "815")
+            scan_phone(desk, phone)
+            assert desk.see("#check .whole") == end
             desk.press("#confirm")
-            desk.see("#registered .patient-name")
+            desk.see("#registered", "Pia Lind")
         phone.see("#moved", "East Hospital")
         phone.press("#late-results")
         phone.see("#said", "North Hospital may add records for 90 days")

@@ -11,6 +11,7 @@ from node.people.key_boxes import KeyBoxStore
 from tests.cluster.test_pages_in_a_browser import PHONE, SAID, check
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
+from tests.support.desk import register_phone
 from tests.support.running_network import RunningNetwork, until
 from tests.support.source_tree import ROOT
 from tests.support.stored import reading
@@ -120,11 +121,8 @@ def register(phone: Browser, network: RunningNetwork, north: str) -> str:
     phone.open(north)  # The page is closed on the way to the hospital.
     phone.see("#code-for-desk")
     with staff_pages(network, "north") as desk:
-        desk.press("nav a", "Desk")
-        desk.write("#desk [name=code]", phone.run("return document.querySelector('#code-for-desk').dataset.code"))
-        desk.press("#desk button")
-        desk.press("#confirm")
-        did = desk.see("#registered .code")
+        register_phone(desk, phone, NAME, "815")
+    did: str = network.ask("patient", "find", "815", "--node", "north")["patients"][0]["patient"]
     phone.see("#show-sheet")
     assert phone.run("return document.querySelector('#sheet')") is None
     phone.press("#show-sheet")

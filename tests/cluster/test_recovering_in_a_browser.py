@@ -11,6 +11,7 @@ from tests.cluster.test_pages_in_a_browser import DESKTOP, PHONE, check, own_cod
 from tests.cluster.test_registering_in_a_browser import NOT_KNOWN_YET, PASSPHRASE
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
+from tests.support.desk import add_person, scan_phone
 from tests.support.jumping_clock import clocked_network, let_pass, needs_compiler
 from tests.support.running_network import RunningNetwork
 
@@ -56,16 +57,15 @@ def test_who_has_lost_their_phone_sees_their_old_data_again(network: RunningNetw
 
         let_pass(network, EIGHT_DAYS_S)
         phone.see("#code-for-desk")
-        digits = phone.run("return document.querySelector('#code-for-desk').dataset.code")
         with staff_pages(network, "north") as desk:
             desk.resize(*DESKTOP)
             desk.press("nav a", "Desk")
-            desk.write("[name=code]", digits)
-            desk.press("#desk button")
-            desk.see("#newcomer", "has lost their key")
+            add_person(desk, "Pia Lind", "3.2.1950", "815")
+            scan_phone(desk, phone)
+            desk.see("#check", "has lost their key")
             check(desk)
             desk.press("#confirm")
-            desk.see("#registered", "The new key is in place")
+            desk.see("#visitor h3", "The new key is in place")
         phone.see("#said", "Everything is as before")
         phone.see(".emergency", SAID)
         phone.press("nav a", "Records")

@@ -7,6 +7,7 @@ import pytest
 from tests.cluster.test_pages_in_a_browser import HOLD, PHONE, check, own_code
 from tests.cluster.test_staff_pages import staff_pages
 from tests.support.browser import Browser, browsing
+from tests.support.desk import add_person, register_phone, search
 from tests.support.patience import pause
 from tests.support.running_network import RunningNetwork, until
 
@@ -56,31 +57,41 @@ def test_a_patient_registers_on_their_phone_and_signs_in_again_with_the_printed_
         code = phone.run("return document.querySelector('#code-for-desk').dataset.code")
 
         with staff_pages(network, "north") as desk:
-            desk.press("nav a", "Desk")
-            desk.run(SLOW_PHOTO)
-            desk.write("[data-picture-of=code]", str(tmp_path / "code.png"))
-            desk.press("#desk button")
-            desk.see("#said", "Still reading the photo")
-            desk.run("readPhoto()")
-            assert desk.see("#newcomer strong") == name
-            check(desk)
-            desk.press("#newcomer button", "Something is wrong")
-            scan(desk, "123")
-            desk.see("#said.wrong", "Scan it again")
-            scan(desk, code)
-            desk.see("#newcomer")
-            scan(desk, code)  # Scanners may send a code twice. Only the clerk confirms it.
-            pause(1)
-            desk.press("#confirm")
-            did = desk.see("#registered .code")
-            check(desk)
+            register_at_the_desk(desk, tmp_path / "code.png", code, name)
         phone.see("#said", "has registered you")
         phone.see(".none", "No reading by others through CareTrace")
         check(phone, NOT_KNOWN_YET)
 
         phone.press("nav a", "Account")
-        assert own_code(phone) == did
+        (found,) = network.ask("patient", "find", "815", "--node", "north")["patients"]
+        assert (found["name"], found["patient"]) == ("Vera Lind", own_code(phone))
         sign_in_with_the_printed_key(phone, tmp_path)
+
+
+def register_at_the_desk(desk: Browser, photo: Path, code: str, letters: str) -> None:
+    desk.press("nav a", "Desk")
+    add_person(desk, "Vera Lind", "3.2.1950", "815")
+    desk.run(SLOW_PHOTO)
+    desk.write("[data-picture-of=code]", str(photo))
+    desk.press("#desk button")
+    desk.see("#said", "Still reading the photo")
+    desk.run("readPhoto()")
+    assert desk.see("#check .whole") == letters
+    check(desk)
+    desk.press("#step-back")
+    scan(desk, "123")
+    desk.see("#said.wrong", "Scan it again")
+    scan(desk, code)
+    desk.see("#check")
+    scan(desk, code)  # Scanners may send a code twice. Only the clerk confirms it.
+    pause(1)
+    desk.press("#confirm")
+    desk.see("#registered", "Vera Lind")
+    assert "did:" not in desk.see("main")
+    desk.press("#next-person")
+    search(desk, "lind", "1950-02-03")
+    desk.see(".person", "Has an account")
+    check(desk)
 
 
 def test_whoever_starts_again_while_the_desk_confirms_is_not_signed_in(network: RunningNetwork) -> None:
@@ -94,11 +105,7 @@ def test_whoever_starts_again_while_the_desk_confirms_is_not_signed_in(network: 
         phone.see("#code-for-desk")
         phone.run(HOLD, "/v1/people/")
         with staff_pages(network, "north") as desk:
-            desk.press("nav a", "Desk")
-            desk.write("#desk [name=code]", phone.run("return document.querySelector('#code-for-desk').dataset.code"))
-            desk.press("#desk button")
-            desk.press("#confirm")
-            desk.see("#registered .code")
+            register_phone(desk, phone, "Ada Berg", "816")
         until(lambda: phone.run("return window.isHeld"))
         phone.press("#start-again")
         phone.press("#start-again-sure")

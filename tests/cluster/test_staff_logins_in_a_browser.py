@@ -10,6 +10,7 @@ import pytest
 
 from tests.cluster.test_pages_in_a_browser import DESKTOP, PHONE, SAID, check, read, sign_in
 from tests.support.browser import Browser, browsing
+from tests.support.desk import add_person
 from tests.support.ehr_events import audit_event
 from tests.support.patience import until
 from tests.support.running_network import RunningNetwork, running_network
@@ -166,17 +167,16 @@ def test_desk_physician_nurse_and_officer_work_with_their_logins(
 
 
 def register_a_patient(pc: Browser) -> None:
-    log_in(pc, "Eva Lang", age_s=400)
+    log_in(pc, "Eva Lang", age_s=4000)
     assert pc.see("nav") == "Desk"
+    add_person(pc, "Vera Lind", "3.2.1950", "815")
     pc.run("document.querySelector('#desk [name=code]').value = arguments[0]", pc.run_until_done(NEWCOMER))
     pc.press("#desk button")
     pc.press("#confirm")
-    log_in(pc, "Eva Lang")  # The hospital signs only after a fresh login.
+    log_in(pc, "Eva Lang", age_s=400)  # The hospital signs only within an hour of a login.
+    pc.see("#check", "Vera Lind, born February 3, 1950")
     pc.press("#confirm")
-    for field, typed in {"number": "815", "given": "Vera", "family": "Lind", "birth_date": "3.2.1950"}.items():
-        pc.write(f"#registered [name={field}]", typed)
-    pc.press("#registered .main")
-    pc.see("#said", "Saved: Vera Lind, born February 3, 1950, number 815")
+    pc.see("#visitor", "Has an account")
     check(pc)
 
 

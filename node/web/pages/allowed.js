@@ -4,11 +4,12 @@ import { callOf, commit, endExclusion, noteMember, provision as provisionOf, rev
 import { get, getAll, HISTORY_MISSING } from '../js/node.js';
 import { left } from '../js/outbox.js';
 import { answerRequest, requestsOf, wordsOfRequest } from '../js/requests.js';
-import { day, time, words, wordsWith } from '../words/words.js';
+import { day, listed, time, words, wordsWith } from '../words/words.js';
 import { actorsOf, endOf, isStanding, isToRead, namedKinds } from './names.js';
 import { naming } from './naming.js';
 import { peopleOf, purposeWords, sentence, span, terms, whose } from './provisions.js';
 import { studyCard } from './research.js';
+import { isSwitch, stateOf, TOPICS } from './topics.js';
 import { doing, h, lead, nothing, say, summary, sure as twice } from './view.js';
 
 export async function show(here) {
@@ -25,20 +26,27 @@ export async function show(here) {
   if (patient === me.did) await noteMember(me, member);
   await names.look(moved.map(({ practitioner }) => practitioner));
   const standing = [...treatments.map((each) => treatmentCard(here, each)),
-    ...consents.filter(isStanding).map((consent) => card(here, consent, consents)), ...await withoutConsent(here, consents, delegates)];
+    ...consents.filter((each) => isStanding(each) && !TOPICS.some((topic) => isSwitch(each, topic))).map((consent) => card(here, consent, consents)),
+    ...await withoutConsent(here, consents, delegates)];
   const past = consents.filter((consent) => !isStanding(consent));
   return [
     h('h1', {}, words('page.allowed')), lead(words('allowed.lead')),
     moved.length > 0 && h('div', { class: 'stack' }, moved.map((each) => movedCard(here, each))),
     requests.length > 0 && h('div', { class: 'stack' }, await Promise.all(requests.map((each) => requestCard(here, each)))),
     h('p', { class: requests.length + moved.length > 0 ? 'row part' : 'row' },
-      h('a', { class: 'button main', id: 'let-in', href: '#let-in' }, words('allowed.letIn')),
-      here.offers('care-team') && h('a', { class: 'button', href: '#care-team' }, words('page.care-team')),
-      here.offers('research') && h('a', { class: 'button', href: '#research' }, words('page.research'))),
+      h('a', { class: 'button main', id: 'let-in', href: '#let-in' }, words('allowed.letIn'))),
     h('div', { class: 'stack part' },
       standing.length ? standing : nothing(words('allowed.none'))),
-    past.length > 0 && pastCards(here, past),
+    ways(here, consents), past.length > 0 && pastCards(here, past),
   ];
+}
+
+/** The other pages of Sharing. The exclusions of the switches have no cards, so their topics are named here. */
+function ways(here, consents) {
+  const topics = TOPICS.filter((topic) => stateOf(topic, consents).isOn).map(({ name }) => words(`topic.${name}`));
+  const hint = (page) => (page === 'private' && topics.length ? words('ways.privateNow', { topics: listed(topics) }) : words(`ways.${page}`));
+  return h('ul', { class: 'card ways part' }, ['private', 'care-team', 'research'].filter(here.offers).map((page) =>
+    h('li', {}, h('a', { id: `to-${page}`, href: `#${page}` }, words(`page.${page}`), h('small', {}, hint(page))))));
 }
 
 const helperKey = (did, consents) => (consents.some((each) => each.kind === 'exclusion' && isStanding(each) && each.provision.practitioners.includes(did))

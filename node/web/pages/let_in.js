@@ -2,11 +2,12 @@
 import { LETTERS, encodeDid, parseDid, rawId } from '../js/bytes.js';
 import { Trouble } from '../js/errors.js';
 import { grant, provision } from '../js/ledger.js';
-import { get, getAccesses, nowS } from '../js/node.js';
+import { get, getAccesses, nowS, post } from '../js/node.js';
 import { words } from '../words/words.js';
 import { codeField } from './codes.js';
 import { hasRead, namedKinds } from './names.js';
 import { fromSigned, sentence, span, terms, treatingAt, whose } from './provisions.js';
+import { plainField } from './search.js';
 import { choice, doing, h, present, say, several, summary } from './view.js';
 
 export const USUAL = ['condition', 'medication', 'allergy', 'laboratory'];
@@ -43,7 +44,10 @@ export function chosenProvision({ who, what, days, without }) {
 }
 
 /** A field for a person's code, with the button that calls `take` for the form. */
-function byCode(name, label, take) {
+const byCode = (name, label, take) =>
+  withButton(name, label, take, codeField(name, words('letIn.code'), { hint: words('letIn.codeHint'), required: false }));
+
+function withButton(name, label, take, field) {
   const button = h('button', { type: 'button', class: 'take', onclick: doing(({ form }) => take(form)) }, label);
   // Scanners end a code with Enter, which would send the whole form.
   const onkeydown = (pressed) => {
@@ -51,8 +55,7 @@ function byCode(name, label, take) {
     pressed.preventDefault();
     button.click();
   };
-  return h('div', { class: 'stack', id: `by-${name}`, onkeydown },
-    codeField(name, words('letIn.code'), { hint: words('letIn.codeHint'), required: false }), button);
+  return h('div', { class: 'stack', id: `by-${name}`, onkeydown }, field, button);
 }
 
 export async function show(here) {
@@ -112,8 +115,8 @@ export async function show(here) {
     return did;
   }
   // The form stays as it is: what was chosen on it must not change unseen.
-  async function take(form) {
-    const did = await personOf(form.elements.code);
+  const take = async (form) => choose(form, await personOf(form.elements.code));
+  function choose(form, did) {
     if (!people.has(did)) who.append(choice('who', did, names.person(did).name, names.person(did).about));
     people.set(did, null);
     form.elements.who.value = did;
@@ -121,6 +124,17 @@ export async function show(here) {
     describe();
     say(words('letIn.chosen', { who: names.person(did).name }));
   }
+  const found = h('div', { class: 'stack', id: 'physicians' });
+  async function search(form) {
+    found.replaceChildren();
+    const { physicians, limit_reached: isLimitReached } = await post(me, '/v1/practitioners/find', { name: form.elements.physician.value });
+    await names.look(physicians.map(({ did }) => did));
+    found.replaceChildren(...physicians.map(({ did, name, member }) => h('p', {}, h('button', { type: 'button', class: 'wide', onclick: doing(() => {
+      choose(form, did);
+    }) }, words('byName.choose', { name, hospital: names.hospital(member) })))));
+    say(isLimitReached ? words('byName.limit') : words(physicians.length ? 'byName.found' : 'byName.nobody', { count: physicians.length }));
+  }
+  const byName = withButton('physician', words('byName.find'), search, plainField('physician', words('byName.name'), { hint: words('byName.hint') }));
   async function leaveOut(form) {
     const did = await personOf(form.elements.other);
     boxes.get(did)?.remove();
@@ -140,7 +154,7 @@ export async function show(here) {
   });
   describe();
   return [h('h1', {}, words('page.let-in')), h('form', { class: 'stack', id: 'grant', onsubmit: sign, onchange },
-    h('div', { class: 'part' }, who, summary(words('letIn.other'), byCode('code', words('letIn.take'), take))), leaving,
+    h('div', { class: 'part' }, who, summary(words('letIn.other'), h('div', { class: 'stack' }, byName, found, byCode('code', words('letIn.take'), take)))), leaving,
     h('div', { class: 'part' }, what), h('div', { class: 'part' }, howLong), preview,
     h('p', { class: 'soft' }, words('letIn.purpose')), h('button', { class: 'main wide' }, words('letIn.sign')))];
 }

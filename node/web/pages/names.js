@@ -132,6 +132,10 @@ export class Names {
   represented(did) {
     return this.hasPatient(did) ? this.patient(did) : this.person(did).name;
   }
+  /** A patient's name alone, if their hospital has told it. */
+  patientName(did) {
+    return this.#patients.get(did)?.name ?? null;
+  }
   hasPatient(did) {
     return this.#patients.has(did);
   }

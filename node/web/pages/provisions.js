@@ -1,5 +1,5 @@
 // Says in words what a provision means. The pages use the same words before it is signed, while it waits, and afterwards.
-import { LETTERS, encodeDid, typedId } from '../js/bytes.js';
+import { LETTERS, encodeDid, hex, typedId } from '../js/bytes.js';
 import { day, hasWords, listed, stated, words, wordsWith } from '../words/words.js';
 import { actorsOf, isOnlyAboutPeople, isStanding, isToRead, isUnlimited, namedKinds } from './names.js';
 import { h } from './view.js';
@@ -9,12 +9,12 @@ export const TREATMENT_ROLES = ['physician', 'nurse', 'midwife', 'dentist', 'pha
 /** The roles that "everybody who treats me" at a hospital means. The hospital's name alone would include its clerks. */
 export const treatingAt = (member) => TREATMENT_ROLES.map((role) => `${member}/${role}`);
 
-/** A provision of a signed call, in the form in which a node shows it. These pages sign no labels, records or days. */
+/** A provision of a signed call, in the form in which a node shows it. These pages sign no records or days. */
 export const fromSigned = ({
-  effect, period: { end }, practitioners, members, roles, care_teams: teams, actions, purposes, categories, provisions: inner,
+  effect, period: { end }, practitioners, members, roles, care_teams: teams, actions, purposes, categories, tags, provisions: inner,
 }) => ({
   effect, period: { start: null, end: end && end * 1000 }, practitioners: practitioners.map((key) => encodeDid(key)), members, roles,
-  care_teams: teams.map((team) => typedId(LETTERS.team, team)), studies: [], actions, purposes, categories, tags: [], records: [], days: {},
+  care_teams: teams.map((team) => typedId(LETTERS.team, team)), studies: [], actions, purposes, categories, tags: tags.map(hex), records: [], days: {},
   provisions: inner.map(fromSigned),
 });
 

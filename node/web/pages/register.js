@@ -39,7 +39,7 @@ export const nameField = () => h('label', { class: 'field' }, words('register.na
   h('input', { name: 'name', required: true, pattern: '.*\\S.*', maxlength: NAME_LENGTH_MAX, autocomplete: 'name' }));
 
 /** The hospital accepts boxes only from people on the ledger, so they stay `unsent` until the desk has confirmed. */
-function withPasskey(here, fileForm) {
+function withPasskey(here, fileForm, inception) {
   const instead = summary(words('register.instead'), fileForm);
   const make = doing(async (form) => {
     const [name, sheet] = [form.elements.name.value.trim(), makeSheet()];
@@ -47,7 +47,7 @@ function withPasskey(here, fileForm) {
       instead.open = true;
       throw error;
     });
-    const { me, boxes } = await sealFor([passkey, sheet], { ...newSecrets(), name });
+    const { me, boxes } = await sealFor([passkey, sheet], { ...newSecrets(), inception, name });
     const toPrint = { code: sheet.code, place: boxes[1].place, isCovered: true };
     const isKept = await here.enter({ ...me, isNew: true, unsent: boxes, sheet: toPrint }, null);
     say(words(isKept ? 'register.madePasskey' : 'register.madePasskeyUnkept'), !isKept);
@@ -59,7 +59,13 @@ function withPasskey(here, fileForm) {
 }
 
 async function makingKeys(here) {
-  const isClaim = here.argument === 'claim';
+  // The link on a hospital's letter names the file.
+  const linked = here.argument.startsWith('did:') ? parseDid(here.argument) : null;
+  const isClaim = here.argument === 'claim' || Boolean(linked);
+  if (linked && !(await recoveryOf(linked, linked)).unclaimed) {
+    return [h('h1', {}, words('claim.title')), h('p', { class: 'card alarm part', role: 'alert' }, words('claim.impossible')),
+      h('p', {}, h('a', { href: '#welcome' }, words('welcome.signIn')))];
+  }
   // In both cases, the new key is for a DID that exists.
   const hasDid = isClaim || here.argument === 'lost';
   const [title, about] = isClaim ? ['claim.title', 'claim.lead'] : hasDid ? ['register.lost', 'register.lostHint'] : ['page.register', 'register.lead'];
@@ -77,7 +83,7 @@ async function makingKeys(here) {
   const onchange = ({ target }) => target.name === 'old' && recoverable(target).catch(() => null);
   const make = doing(async (form) => {
     if (!arePassphrasesEqual(form)) return;
-    const inception = hasDid ? await recoverable(form.elements.old) : null;
+    const inception = linked ?? (hasDid ? await recoverable(form.elements.old) : null);
     if (hasDid && !inception) {
       verdict.scrollIntoView({ block: 'center' });
       return;
@@ -89,7 +95,7 @@ async function makingKeys(here) {
     say(words(isKept ? 'register.made' : 'register.madeUnkept'), !isKept);
   });
   const fileForm = h('form', { class: hasDid ? 'card stack part' : 'card stack', id: 'register', onsubmit: make, onchange },
-    hasDid && [codeField('old', words(isClaim ? 'claim.code' : 'register.old'), { hint: words(isClaim ? 'claim.codeHint' : 'register.oldHint') }), verdict],
+    hasDid && !linked && [codeField('old', words(isClaim ? 'claim.code' : 'register.old'), { hint: words(isClaim ? 'claim.codeHint' : 'register.oldHint') }), verdict],
     h('h2', {}, words('register.choose')), passphraseFields(), h('button', { class: 'main' }, words('register.make')));
   return [
     h('h1', {}, words(title)),
@@ -97,14 +103,14 @@ async function makingKeys(here) {
     !hasDid && h('p', { class: 'card' }, words('claim.offer'), ' ', h('a', { id: 'claim-file', href: '#register/claim' }, words('claim.title'))),
     hasDid && !isClaim && h('p', { class: 'card' }, words('register.haveFile'), ' ', h('a', { href: '#welcome' }, words('welcome.signIn'))),
     // A recovery takes seven days, in which a browser may forget unsent boxes. A file outlasts that.
-    !hasDid && await hasPasskeys() ? withPasskey(here, fileForm) : fileForm,
+    (!hasDid || linked) && await hasPasskeys() ? withPasskey(here, fileForm, linked) : fileForm,
     h('p', { class: 'part row' }, h('a', { href: '#welcome' }, words('app.back')),
       !hasDid && h('a', { id: 'lost', href: '#register/lost' }, words('register.lost'))),
   ];
 }
 
-/** A code, or that of a key file whose passphrase is forgotten. */
-const didIn = async (text) => (text.startsWith('{') ? (await readKeyFile(text)).did : text);
+/** A code, that of a key file whose passphrase is forgotten, or that in a letter's link. */
+const didIn = async (text) => (text.startsWith('{') ? (await readKeyFile(text)).did : text.split('#register/').at(-1).replaceAll('%3A', ':'));
 
 /** The file of a later key has another name, so that it does not replace the one that is still in force. */
 export function keepFile(file, { did, inception, signingPublic }) {

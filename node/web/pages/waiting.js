@@ -42,6 +42,8 @@ function described(here, entry, consent) {
   }
   const { kind, provision, patient } = consent;
   const who = listed(named(here, provision));
+  // Only the switches of "Keep private" name nobody.
+  if (!who) return [h('p', {}, words('waiting.private')), h('p', {}, whose(here, patient))];
   return [
     h('p', {}, words(kind === 'consent' ? 'waiting.grant' : 'waiting.exclusion', { who }),
       provision.categories.length > 0 && ` (${namedKinds(provision.categories)})`),

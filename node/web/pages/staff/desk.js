@@ -1,99 +1,146 @@
-// The desk registers a patient who has made their keys on their own device.
-import { unhex } from '../../js/bytes.js';
-import { readCode } from '../../js/newcomer.js';
-import { get, post } from '../../js/node.js';
-import { signLast } from '../../js/office.js';
-import { words, wordsWith } from '../../words/words.js';
-import { codeField, didIn, endOfCode } from '../codes.js';
-import { nameAndBirth } from '../names.js';
-import { plainField } from '../search.js';
-import { doing, h, lead, say, several, summary } from '../view.js';
-import { claimCard, fileOf, filesForm, objectionForm } from './unclaimed.js';
+// The desk: first the person, then the code on their phone, then one confirmation.
+import { post } from '../../js/node.js';
+import { words } from '../../words/words.js';
+import { codeField } from '../codes.js';
+import { html, omitted } from '../template.js';
+import { doing, h, say } from '../view.js';
+import { checkCard, readScan } from './desk_codes.js';
+import { familySteps } from './desk_family.js';
+import { factsOf, FILES, finder, findPeople, nameForm, nameOf, put, statusOf, typedIn, withFile } from './desk_people.js';
+import { letter, objectionForm } from './unclaimed.js';
 
+/** @typedef {import('./desk_people.js').Visitor} Visitor */
+
+/** @param {any} here */
 export function show(here) {
-  const { me, network } = here;
-  const place = h('div', { class: 'part stack' });
-  const read = doing(async (form) => {
-    place.replaceChildren();
-    const field = form.elements.code;
-    // A scanner types where the focus is: the next code replaces this one.
-    field.focus();
-    field.select();
-    const next = (...shown) => {
-      form.reset();
-      place.replaceChildren(...shown);
+  const desk = new Desk(here);
+  return html`<h1 class="no-print">${words('page.desk')}</h1>
+    <div class="desk">
+      <div class="stack no-print">
+        <section class="card stack"><h2>${words('desk.who')}</h2>
+          ${finder(here, 'find-person', (visitor) => desk.open(visitor), () => desk.close())}</section>
+        <div><details><summary>${words('unclaimed.object')}</summary>${objectionForm(here)}</details>
+          <details><summary>${words('desk.lost')}</summary><ol class="steps tight">
+            ${['desk.lostDevice', 'desk.lostHelpers', 'desk.lostWait', 'desk.lostAlone'].map((key) => html`<li>${words(key)}</li>`)}</ol></details></div>
+      </div>
+      ${desk.place}
+    </div>${desk.memory}`;
+}
+
+/** The person at the desk, and the step that the clerk is at. */
+class Desk {
+  place = h('div', { id: 'visitor' });
+  #step = h('div', { class: 'stack step' });
+
+  /** @param {any} here */
+  constructor(here) {
+    this.here = here;
+    // A new login loads the page again. It brings back these fields and sends this form.
+    this.memory = h('form', { id: 'desk-memory', hidden: true, 'data-resume': true, onsubmit: doing((/** @type {HTMLFormElement} */ form) => this.#resume(form)) },
+      h('input', { name: 'chosen' }), h('input', { name: 'scanned' }));
+    this.close();
+  }
+
+  /** @param {HTMLFormElement} form */
+  async #resume(form) {
+    const { chosen, scanned } = typedIn(form);
+    const person = (await findPeople(this.here, { number: chosen })).find(({ number }) => number === chosen);
+    if (!person) return say(words('search.nobody'), true);
+    const visitor = await withFile(this.here, person);
+    this.open(visitor);
+    return scanned ? this.#check(visitor, scanned) : undefined;
+  }
+
+  close() {
+    this.memory.reset();
+    put(this.place, html`<ol class="none steps tight">${['find', 'scan', 'confirm'].map((step) => html`<li>${words(`desk.step.${step}`)}</li>`)}</ol>`);
+  }
+
+  /**
+   * Show a person, with what the desk can do for them.
+   * @param {Visitor} visitor
+   */
+  open(visitor) {
+    const { person, file } = visitor;
+    const next = () => {
+      this.close();
+      say('');
+      document.getElementById('find-person')?.querySelector('input')?.focus();
+    };
+    this.memory.elements.chosen.value = person.number;
+    put(this.place, html`<section class="card stack">
+      <div class="visitor no-print"><div><h2>${nameOf(person)}</h2><p class="soft">${factsOf(person)}</p></div>
+        ${statusOf(file)}<button class="plain" id="next-person" @click=${next}>${words('desk.nextPerson')}</button></div>
+      ${this.#step}</section>`);
+    this.#scan(visitor);
+  }
+
+  /**
+   * Show another step. The focus goes to its heading, not to a button: scanners may send a code twice, with Enter.
+   * @param {Visitor} visitor
+   * @param {string} title
+   * @param {unknown} content
+   */
+  #go(visitor, title, content) {
+    say('');
+    put(this.#step, html`<h3 class="no-print" tabindex="-1">${words(title)}</h3>`, content,
+      html`<div class="row"><button class="plain" id="step-back" @click=${() => this.#scan(visitor)}>${words('app.back')}</button></div>`);
+    this.#step.querySelector('h3').focus();
+  }
+
+  /** @param {Visitor} visitor */
+  #scan(visitor) {
+    const { here } = this;
+    const { person, file } = visitor;
+    const hasAccount = Boolean(file && !file.unclaimed);
+    const read = doing(async (/** @type {HTMLFormElement} */ form) => {
+      const field = /** @type {HTMLInputElement} */ (form.elements.namedItem('code'));
+      // A scanner types where the focus is: the next code replaces this one.
       field.focus();
-    };
-    const { member, service_key: key } = await get(me, '/v1/status');
-    const call = await readCode(field.value, network, { member, serviceKey: unhex(key) });
-    // The code may have a later key of the patient.
-    if (call.isMove) call.did = (await get(me, `/v1/people/${call.did}`)).did;
-    // A claim is signed like a recovery, but has only the clerk's check behind it.
-    const file = !call.isNew && !call.isMove && await fileOf(here, call.did);
-    call.isClaim = Boolean(file?.unclaimed);
-    const register = async () => {
-      say(words('app.signing'));
-      await signLast(me, network, call.body, call.signatures);
-      next(done(here, call));
-      say(words(endOf(call)));
-    };
-    place.replaceChildren(call.isClaim ? claimCard(here, file, call.key, register, () => next()) : h('section', { class: 'card stack', id: 'newcomer' }, h('h2', { tabindex: '-1' }, words('desk.check')),
-      !call.isNew && h('p', {}, words(call.isByDelegate ? 'desk.moveByDelegate' : call.isMove ? 'desk.move' : 'desk.recovery')),
-      h('ol', { class: 'dots tight' }, h('li', {}, words('desk.identity')),
-        h('li', {}, wordsWith('desk.compare', { end: endOfCode(call.did) }))),
-      h('div', { class: 'row' }, h('button', { class: 'main', id: 'confirm', onclick: doing(register) }, words('desk.confirm')),
-        h('button', { onclick: () => next() }, words('desk.reject')))));
-    // Not the button: a scanner that sends the code twice ends it with Enter, which would press it.
-    place.querySelector('h2').focus();
-  });
-  return [
-    h('h1', {}, words('page.desk')), lead(words('desk.lead')),
-    h('form', { class: 'card stack', id: 'desk', 'data-resume': true, onsubmit: read },
-      codeField('code', words('desk.code'), { hint: words('desk.codeHint') }),
-      h('div', { class: 'row' }, h('button', { class: 'main' }, words('app.next')))),
-    place, summary(words('unclaimed.title'), filesForm(here)), summary(words('unclaimed.object'), objectionForm(here)),
-    summary(words('desk.correct'), nameForm(here)), summary(words('desk.lost'), h('ol', { class: 'steps tight' },
-      ['desk.lostDevice', 'desk.lostHelpers', 'desk.lostWait'].map((key) => h('li', {}, words(key))))),
-  ];
-}
+      field.select();
+      await this.#check(visitor, field.value);
+    });
+    const correct = () => this.#go(visitor, 'desk.correct', nameForm(here, person, { name: person.patient ? '' : person.name ?? '' }, async (stored) => {
+      this.open(await withFile(here, stored));
+      say(words('desk.saved'));
+    }));
+    const addChild = () => this.#go(visitor, 'family.add', familySteps(here, person));
+    this.memory.elements.scanned.value = '';
+    put(this.#step, html`<form class="stack" id="desk" @submit=${read}>
+        <p>${words(hasAccount ? 'desk.how.account' : file ? 'desk.how.unclaimed' : 'desk.how.none')}</p>
+        ${codeField('code', words('desk.code'), { hint: words('desk.codeHint') })}
+        <div class="row"><button class="main">${words('app.next')}</button></div>
+      </form>
+      <div class="row others">
+        ${hasAccount ? html`<button id="add-child" @click=${addChild}>${words('family.add')}</button>`
+    : html`<button id="to-letter" @click=${doing(() => this.#letter(visitor))}>${words(file ? 'desk.showLetter' : 'desk.noPhone')}</button>`}
+        <button id="correct" @click=${correct}>${words('desk.correct')}</button>
+      </div>
+      ${file ? omitted : html`<p class="soft">${words('desk.noPhoneHint')}</p>`}`);
+    this.#step.querySelector('input').focus();
+  }
 
-/** Store a patient's number, name and birth date. Without a `did`, the desk may give a code, and correct a number. */
-function nameForm({ me }, did = '') {
-  const same = several('same_person', 'true', words('desk.samePerson'));
-  same.hidden = true;
-  const keep = doing(async (form) => {
-    const { patient_code: code, same_person: isSame, ...typed } = Object.fromEntries(new FormData(form));
-    const patient = did || (code.trim() && didIn(form.elements.patient_code));
-    try {
-      const stored = await post(me, '/v1/patient-names', { ...typed, patient, same_person: Boolean(isSame) });
-      if (!did) form.reset();
-      form.elements.same_person.checked = false;
-      same.hidden = true;
-      say(words('desk.named', { patient: nameAndBirth(stored), number: stored.number.split('|').at(-1) }));
-    } catch (error) {
-      if (error.code?.endsWith('.unconfirmed')) same.hidden = false;
-      throw error;
-    }
-  });
-  const required = Boolean(did);
-  return h('form', { class: 'stack patient-name', onsubmit: keep },
-    h('div', { class: 'fields' }, plainField('number', words('search.number'), { required: true }),
-      plainField('given', words('desk.given')), plainField('family', words('desk.family'), { required }),
-      plainField('birth_date', words('search.born'), { required }), plainField('address', words('desk.address'))),
-    !did && [codeField('patient_code', words('patient.code'), { hint: words('desk.codeOptional'), required: false }),
-      plainField('replaces', words('desk.replaces'))],
-    same, h('div', { class: 'row' }, h('button', { class: 'main' }, words('desk.keep'))));
-}
+  /**
+   * @param {Visitor} visitor
+   * @param {string} scanned
+   */
+  async #check(visitor, scanned) {
+    const code = await readScan(this.here, visitor, scanned);
+    this.#go(visitor, 'desk.check', checkCard(this.here, visitor, code, async (person) => {
+      const after = await withFile(this.here, person);
+      this.open(after);
+      this.#go(after, `desk.done.${code.task}`, html`<p id="registered">${words(`desk.after.${code.task}`, { name: nameOf(person) })}</p>`);
+      this.#step.querySelector('#step-back').textContent = words('desk.more');
+    }));
+    this.memory.elements.scanned.value = scanned;
+  }
 
-const endOf = ({ isNew, isMove, isClaim }) => (isClaim ? 'unclaimed.given' : isMove ? 'desk.moved' : isNew ? 'desk.done' : 'desk.replaced');
-
-function done(here, call) {
-  const [{ did }, isNew] = [call, call.isNew || call.isMove];
-  const copy = doing(async () => {
-    await navigator.clipboard.writeText(did);
-    say(words('me.copied'));
-  });
-  return h('section', { class: 'card stack', id: 'registered' }, h('h2', {}, words(endOf(call))), h('p', {}, words(isNew ? 'desk.next' : call.isClaim ? 'unclaimed.goesOn' : 'desk.goesOn')),
-    isNew && nameForm(here, did), h('p', { class: 'code' }, did), h('p', {}, h('button', { onclick: copy }, words('me.copy'))),
-    isNew && [h('p', { class: 'soft' }, words('desk.import')), h('p', { class: 'code' }, `caretrace record import FILE --patient ${did}`)]);
+  /** @param {Visitor} visitor */
+  async #letter({ person }) {
+    const patient = person.patient ?? (await post(this.here.me, FILES, { numbers: [person.number] })).patient;
+    const visitor = await withFile(this.here, { ...person, patient });
+    const content = visitor.file?.unclaimed && await letter(this.here, visitor.person, visitor.file);
+    this.open(visitor);
+    if (content) this.#go(visitor, 'letter.title', content);
+  }
 }

@@ -1,0 +1,199 @@
+// Keep private: a switch for each topic. A switch that is on is an exclusion of everybody.
+import { LETTERS, parseDid, rawId } from '../js/bytes.js';
+import { readable } from '../js/fhir.js';
+import { resourceShown } from '../js/fhir_xml.js';
+import { keeperOf, labelsByTag, placeholder, withTags } from '../js/labels.js';
+import { commit, endExclusion, provision } from '../js/ledger.js';
+import { get, getAll } from '../js/node.js';
+import { stated, words } from '../words/words.js';
+import { counted, isStanding } from './names.js';
+import { whose } from './provisions.js';
+import { html, omitted, stateful } from './template.js';
+import { recordsOf, stateOf, TOPICS } from './topics.js';
+import { doing, h, say } from './view.js';
+
+/**
+ * @typedef {import('./topics.js').Topic} Topic
+ * @typedef {{ record: string, custodian: string, category: string, topics: string[] }} SensitiveRecord
+ * @typedef {{ consents: any[], asking: string }} State `asking` is the id of the button that waits for a confirmation.
+ * @typedef {{ here: any, records: SensitiveRecord[] | null, state: State, update: (changes: Partial<State>) => void }} Page
+ */
+
+const OWN_KEYS_SINCE = 3;
+const OPENED_AT_ONCE = 64;
+
+/** @param {any} here */
+export async function show(here) {
+  const { me, names, patient } = here;
+  const [{ member: keeper }, { protocol }] = await Promise.all([keeperOf(here), get(me, '/v1/status')]);
+  const isOwnHospital = keeper === here.hospitals.member;
+  const [consents, preview] = await Promise.all([consentsOf(here),
+    isOwnHospital && here.offers('records') ? get(me, '/v1/sensitive-records', { patient }) : null]);
+  const unnamed = consents.filter((each) => each.provision.tags.length > 0 && !each.provision.labels.length);
+  const hospital = names.hospital(keeper);
+  const limits = ['guessed', 'ownSystem', 'others', 'visible', 'helpers', 'earlier', ...protocol.version < OWN_KEYS_SINCE ? ['oldVersion'] : []];
+  return html`<h1>${words('page.private')}</h1>
+    <p class="lead">${words('private.lead')}</p>
+    <div class="stack">
+      ${patient === me.did ? omitted : html`<p>${whose(here, patient)}</p>`}
+      ${preview?.not_covered.length ? alarm(words('private.notCovered', { hospitals: names.hospitals(preview.not_covered) })) : omitted}
+      ${unnamed.length ? alarm(words('private.unnamed')) : omitted}
+      ${stateful({ consents, asking: '' }, (state, update) =>
+    html`<ul class="card topics">${TOPICS.map((topic) => row({ here, records: preview?.records ?? null, state, update }, topic))}</ul>`)}
+      ${isOwnHospital ? omitted : html`<p class="soft" id="no-preview">${words('private.previewElsewhere', { hospital })}</p>`}
+    </div>
+    <h2 class="part">${words('private.limits')}</h2>
+    <ul class="dots tight" id="limits">${limits.map((limit) => html`<li>${words(`private.limit.${limit}`, { hospital })}</li>`)}</ul>
+    <p class="part"><a href="#allowed">${words('private.back')}</a></p>`;
+}
+
+/** @param {string} text */
+const alarm = (text) => html`<p class="card alarm">${text}</p>`;
+
+/**
+ * The patient's exclusions that have not ended, with the names of their labels.
+ * @param {any} here
+ * @returns {Promise<any[]>}
+ */
+async function consentsOf(here) {
+  const all = await getAll(here.me, '/v1/consents', { patient: here.patient }, 'consents', 'before');
+  const exclusions = all.filter((each) => each.kind === 'exclusion' && isStanding(each));
+  const names = exclusions.some((each) => each.provision.tags.length) ? await labelsByTag(here) : new Map();
+  for (const { provision: root } of exclusions) root.labels = root.tags.flatMap((/** @type {string} */ tag) => names.get(tag) ?? []);
+  return exclusions;
+}
+
+/**
+ * Sign the exclusion of a topic, and return what the patient must know about it.
+ * @param {any} here
+ * @param {Topic} topic
+ * @param {boolean} emergency
+ */
+async function exclude(here, { labels, categories }, emergency) {
+  const { me, network, names, patient } = here;
+  // Without actions it covers all. Otherwise other hospitals could still keep copies.
+  const draft = provision({ effect: 'deny', actions: [], categories, tags: labels.map(placeholder) });
+  const { provision: written, notCovered, allShut } = labels.length ? await withTags(here, draft) : { provision: draft, notCovered: [], allShut: [] };
+  await commit(me, network, 'consent.exclude', { provision: written, emergency, patient: patient === me.did ? null : parseDid(patient), dated: null });
+  return [notCovered.length > 0 && words('private.notCovered', { hospitals: names.hospitals(notCovered) }),
+    allShut.length > 0 && words('private.allShut', { hospitals: names.hospitals(allShut) })].filter(Boolean);
+}
+
+/**
+ * What a button does that sets a topic: `emergency` is its new choice about emergencies, or null to end it.
+ * @param {Page} page
+ * @param {Topic} topic
+ * @param {boolean | null} emergency
+ */
+const setting = ({ here, update }, topic, emergency) => doing(async (/** @type {HTMLElement} */ button) => {
+  const place = button.closest('li');
+  say(words('app.signing'));
+  // Another device may have changed it since this page was drawn.
+  const { own } = stateOf(topic, await consentsOf(here));
+  const kept = own.find((each) => each.emergency === emergency);
+  // The new exclusion comes first, so that the topic is never open in between.
+  const notes = emergency === null || kept ? [] : await exclude(here, topic, emergency);
+  for (const { consent } of own.filter((each) => each !== kept)) await endExclusion(here.me, here.network, rawId(LETTERS.exclusion, consent));
+  const consents = await consentsOf(here);
+  update({ consents, asking: '' });
+  const { isOn, isInEmergencies } = stateOf(topic, consents);
+  const toggle = /** @type {HTMLElement} */ (place?.querySelector('.switch'));
+  if (!button.isConnected) toggle.focus();
+  const result = !isOn ? 'private.off' : isInEmergencies && !topic.categories.length ? 'private.onAlways' : 'private.on';
+  say([words(result), ...notes].join(' '), notes.length > 0, toggle);
+});
+
+/**
+ * What a button does that asks before it acts.
+ * @param {Page} page
+ * @param {string} id
+ */
+const askingFirst = ({ update }, id) => () => {
+  say('');
+  update({ asking: id });
+  document.getElementById(`${id}-question`)?.focus();
+};
+
+/**
+ * @param {Page} page
+ * @param {string} id
+ * @param {string} question
+ * @param {string} yes
+ * @param {unknown} act
+ */
+function confirmation({ state, update }, id, question, yes, act) {
+  function cancel() {
+    update({ asking: '' });
+    document.getElementById(id)?.focus();
+  }
+  return state.asking !== id ? omitted : html`<div class="question stack">
+    <p id="${id}-question" tabindex="-1">${question}</p>
+    <div class="row"><button class="grave" id="${id}-sure" @click=${act}>${yes}</button>
+      <button @click=${cancel}>${words('app.no')}</button></div>
+  </div>`;
+}
+
+/**
+ * @param {Page} page
+ * @param {Topic} topic
+ */
+function row(page, topic) {
+  const { isOn, isFixed, isPartly, isInEmergencies } = stateOf(topic, page.state.consents);
+  const [id, emergencyId] = [`topic-${topic.name}`, `emergency-${topic.name}`];
+  const flip = isFixed ? null : isOn ? askingFirst(page, id) : setting(page, topic, false);
+  const records = page.records && recordsOf(topic, page.records);
+  // No emergency opens genetic results.
+  const hasChoice = isOn && !isFixed && !topic.categories.length;
+  return html`<li data-topic=${topic.name}>
+    <button class="switch" id=${id} role="switch" aria-checked=${String(isOn)} aria-disabled=${String(isFixed)} @click=${flip}>
+      <span><strong>${words(`topic.${topic.name}`)}</strong><small>${words(`topicHint.${topic.name}`)}</small></span>
+    </button>
+    ${confirmation(page, id, words('private.offQuestion'), words('private.offSure'), setting(page, topic, null))}
+    ${isFixed || isPartly ? html`<p class="soft">${words(isFixed ? 'private.fixed' : 'private.partly')} <a href="#allowed">${words('private.back')}</a></p>` : omitted}
+    ${hasChoice ? html`<button class="switch minor" id=${emergencyId} role="switch" aria-checked=${String(isInEmergencies)}
+        @click=${isInEmergencies ? setting(page, topic, false) : askingFirst(page, emergencyId)}>
+        <span>${words('private.emergency')}<small>${words(isInEmergencies ? 'private.emergencyShut' : 'private.emergencyOpen')}</small></span>
+      </button>
+      ${confirmation(page, emergencyId, words('private.emergencyQuestion'), words('private.emergencySure'), setting(page, topic, true))}` : omitted}
+    ${records?.length ? preview(page.here, records) : records ? html`<p class="soft count">${words('private.noRecords')}</p>` : omitted}
+  </li>`;
+}
+
+/**
+ * The records of a topic. Their titles are sealed, so they are read only when somebody unfolds them.
+ * @param {any} here
+ * @param {SensitiveRecord[]} records
+ */
+function preview(here, records) {
+  /** @param {Event} toggled */
+  function unfold({ currentTarget }) {
+    const place = /** @type {HTMLElement} */ (currentTarget).querySelector('.titles');
+    if (place && !place.childElementCount) place.append(titles(here, records));
+  }
+  return html`<details @toggle=${unfold}><summary>${counted(records)}</summary><div class="titles"></div></details>`;
+}
+
+/**
+ * @param {any} here
+ * @param {SensitiveRecord[]} records
+ */
+function titles(here, records) {
+  const [list, told] = [h('ul', { class: 'lines' }), h('div', { class: 'stack' })];
+  const unread = () => records.filter(({ record }) => !here.opened.has(record));
+  /** @param {SensitiveRecord} each */
+  function line({ record, category, custodian }) {
+    const resource = resourceShown(here.opened.get(record).content);
+    const { title, moment } = resource ? readable(resource) : { title: '', moment: '' };
+    return html`<li><span>${title || counted([{ record, category }])}</span>
+      <span class="soft">${[moment && stated(moment), here.names.hospital(custodian)].filter(Boolean).join(' · ')}</span></li>`;
+  }
+  const more = h('button', { class: 'plain', onclick: doing(async () => {
+    const [{ failures, openRecords }, { ownPurpose }] = await Promise.all([import('./record_list.js'), import('./my_records.js')]);
+    const failed = await openRecords(here, unread().slice(0, OPENED_AT_ONCE), ownPurpose(here), told);
+    told.replaceChildren(...failures(here, failed));
+    list.replaceChildren(...h('ul', {}, records.filter(({ record }) => here.opened.has(record)).map(line)).children);
+    more.hidden = !unread().length;
+  }) }, words('app.more'));
+  more.click();
+  return h('div', {}, list, told, more);
+}

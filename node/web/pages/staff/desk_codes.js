@@ -1,0 +1,97 @@
+// A code from a patient's phone: what it asks of the desk, what the clerk checks, and the hospital's signature.
+import { encodeDid, parseDid, unhex } from '../../js/bytes.js';
+import { readCode } from '../../js/newcomer.js';
+import { get, post } from '../../js/node.js';
+import { signLast } from '../../js/office.js';
+import { words, wordsWith } from '../../words/words.js';
+import { endOfCode } from '../codes.js';
+import { nameAndBirth } from '../names.js';
+import { html, omitted } from '../template.js';
+import { doing, h, say } from '../view.js';
+import { fileOf, nameOf, samePerson } from './desk_people.js';
+import { taskFor } from './desk_rules.js';
+import { checkFields, needsSecond, noteCheck } from './unclaimed.js';
+
+/**
+ * @typedef {import('./desk_people.js').Visitor} Visitor
+ * @typedef {import('./desk_rules.js').Task} Task
+ * @typedef {{ did: string, task: Task, key: string, isByDelegate?: boolean, body?: Uint8Array, signatures?: Uint8Array[] }} Code
+ */
+
+/**
+ * What a code asks for. It is a call that the patient has signed, or the code of an account that exists.
+ * @param {any} here
+ * @param {Visitor} visitor
+ * @param {string} scanned
+ * @returns {Promise<Code>}
+ */
+export async function readScan(here, { person, file }, scanned) {
+  const code = scanned.trim().startsWith('did:') ? await accountIn(here, scanned.trim()) : await callIn(here, scanned);
+  return { ...code, task: taskFor(person, file, code) };
+}
+
+/**
+ * @param {any} here
+ * @param {string} scanned
+ * @returns {Promise<Code>}
+ */
+async function accountIn(here, scanned) {
+  const { patient: did } = await fileOf(here, encodeDid(parseDid(scanned)));
+  return { did, key: did, task: 'link' };
+}
+
+/**
+ * @param {any} here
+ * @param {string} scanned
+ * @returns {Promise<Code>}
+ */
+async function callIn(here, scanned) {
+  const { member, service_key: key } = await get(here.me, '/v1/status');
+  const call = await readCode(scanned, here.network, { member, serviceKey: unhex(key) });
+  if (call.isNew) return { ...call, task: 'register' };
+  // The code may have a later key of the patient.
+  if (call.isMove) return { ...call, did: (await get(here.me, `/v1/people/${call.did}`)).did, task: 'move' };
+  // A claim is signed like a recovery, but has only the clerk's check behind it.
+  return { ...call, task: (await fileOf(here, call.did)).unclaimed ? 'claim' : 'recover' };
+}
+
+/**
+ * What the clerk checks, and the one button that signs the call and links the account to the person's number.
+ * @param {any} here
+ * @param {Visitor} visitor
+ * @param {Code} code
+ * @param {(person: import('./desk_rules.js').Person) => Promise<void>} done
+ */
+export function checkCard(here, { person, file }, code, done) {
+  const { me, network } = here;
+  const [isClaim, same] = [code.task === 'claim', samePerson()];
+  const unlinked = h('p', { class: 'card alarm', id: 'unlinked', hidden: true }, words('desk.unlinked'));
+  let isSigned = !code.body;
+  const confirm = doing(async (/** @type {HTMLFormElement} */ form) => {
+    if (!isSigned) {
+      if (isClaim) await noteCheck(here, code.did, code.key, form);
+      say(words('app.signing'));
+      await signLast(me, network, code.body, code.signatures ?? []);
+      isSigned = true;
+    }
+    if (!person.patient) {
+      await same.confirming((isSame) => post(me, '/v1/patient-names', { number: person.number, patient: code.did, same_person: isSame }))
+        .catch((error) => {
+          unlinked.hidden = !code.body;
+          throw error;
+        });
+    }
+    await done({ ...person, patient: code.did });
+  });
+  if (isClaim && file?.second_member_needed) return needsSecond();
+  const who = h('strong', {}, nameAndBirth({ ...person, name: nameOf(person) }));
+  return html`<form class="stack" id="check" @submit=${confirm}>
+    <p>${words(code.isByDelegate ? 'desk.moveByDelegate' : `desk.task.${code.task}`)}</p>
+    <ol class="steps tight">
+      <li>${wordsWith(code.isByDelegate ? 'desk.identityOfOther' : 'desk.identity', { who })}</li>
+      <li>${wordsWith('desk.compare', { end: endOfCode(code.did) })}</li>
+    </ol>
+    ${isClaim ? checkFields(here, ['photo-id']) : omitted} ${unlinked} ${same.box}
+    <div class="row"><button class="main" id="confirm">${words(isClaim ? 'unclaimed.give' : 'desk.confirm')}</button></div>
+  </form>`;
+}

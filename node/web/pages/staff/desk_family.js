@@ -1,0 +1,68 @@
+// The desk adds a child or a dependant to somebody's account. They get a file without a key, and need no phone.
+import { parseDid, random, unhex } from '../../js/bytes.js';
+import { Trouble } from '../../js/errors.js';
+import { bodyOf } from '../../js/ledger.js';
+import { get, nowS, post } from '../../js/node.js';
+import { signLast } from '../../js/office.js';
+import { day, words, wordsWith } from '../../words/words.js';
+import { html } from '../template.js';
+import { doing, h, say } from '../view.js';
+import { factsOf, FILES, finder, nameOf, put, typedIn } from './desk_people.js';
+import { dayOfAge } from './desk_rules.js';
+import { checkFields, needsSecond, noteCheck } from './unclaimed.js';
+
+/** @typedef {import('./desk_rules.js').Person} Person */
+
+const LIFETIME_S = 600;
+const SCOPES = ['read', 'consent', 'care-team'];
+
+/**
+ * Find or type the child, then confirm once.
+ * @param {any} here
+ * @param {Person} parent
+ */
+export function familySteps(here, parent) {
+  const place = h('div', { class: 'stack', tabindex: '-1' });
+  /** @param {import('./desk_people.js').Visitor} child */
+  function choose({ person, file }) {
+    if (file && !file.unclaimed) throw new Trouble('visitor.own_account', 'only the patient can delegate');
+    put(place, html`<p><strong>${nameOf(person)}</strong><br><span class="soft">${factsOf(person)}</span></p>`,
+      file?.second_member_needed ? needsSecond() : appointment(here, parent, person, place));
+    place.focus();
+  }
+  put(place, html`<p>${words('family.find')}</p>`, finder(here, 'find-child', choose));
+  return place;
+}
+
+/**
+ * @param {any} here
+ * @param {Person} parent
+ * @param {Person} child
+ * @param {HTMLElement} place Where the result is shown.
+ */
+function appointment(here, parent, child, place) {
+  const { me, network } = here;
+  const names = { parent: nameOf(parent), child: nameOf(child) };
+  const appoint = doing(async (/** @type {HTMLFormElement} */ form) => {
+    const untilS = Date.parse(`${typedIn(form).until}T00:00`) / 1000;
+    if (!(untilS > nowS())) throw new Trouble('delegation.period_over', 'the day is over');
+    say(words('app.signing'));
+    // This finds the file if there is one, and refuses if the patient has objected.
+    const { patient } = await post(me, FILES, { numbers: [child.number] });
+    const { member, service_key: key } = await get(me, '/v1/status');
+    await noteCheck(here, patient, String(parent.patient), form);
+    const args = { patient: parseDid(patient), delegate: parseDid(parent.patient), scopes: SCOPES, until_s: untilS };
+    const about = { nonce: random(16), untilS: nowS() + LIFETIME_S, payer: member, signers: [unhex(key)] };
+    await signLast(me, network, bodyOf(network, { ...about, method: 'identity.appoint_guardian', args }), []);
+    put(place, html`<p id="appointed">${wordsWith('family.done', { ...names, child: h('strong', {}, names.child), day: day(untilS * 1000) })}</p>
+      <p>${words('family.next', names)}</p>`);
+    place.focus();
+  });
+  return html`<form class="stack" id="parent" @submit=${appoint}>
+    <p>${words('family.may', names)}</p>
+    <label class="field">${words('family.until')}<span class="soft">${words('family.untilHint')}</span>
+      <input type="date" name="until" required value=${dayOfAge(child.birth_date, new Date(nowS() * 1000).toISOString().slice(0, 10))}></label>
+    ${checkFields(here, ['birth-certificate', 'court-order'])}
+    <div class="row"><button class="main" id="appoint">${words('family.appoint', names)}</button></div>
+  </form>`;
+}

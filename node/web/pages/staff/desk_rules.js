@@ -1,0 +1,47 @@
+// What the desk decides without asking anybody: what a scanned code means for the chosen person, and a parent's end.
+import { Trouble } from '../../js/errors.js';
+
+/**
+ * @typedef {{ patient: string | null, name: string | null, birth_date: string | null, number: string | null, address?: string | null }} Person
+ * @typedef {{ patient: string, unclaimed: boolean, second_member_needed: boolean, objected: boolean, pages: string | null }} PatientFile
+ * @typedef {'register' | 'move' | 'claim' | 'recover' | 'link'} Task
+ */
+
+const ADULT_YEARS = 18;
+
+/**
+ * What the desk is asked to do for a person.
+ * @param {Person} person
+ * @param {PatientFile | null} file The person's file.
+ * @param {{ did: string, task: Task }} code
+ * @returns {Task}
+ * @throws {Trouble} if the code would give the person a second file, or is somebody else's.
+ */
+export function taskFor({ patient }, file, { did, task }) {
+  if (patient === did && (task === 'register' || task === 'link')) {
+    throw new Trouble(file?.unclaimed ? 'visitor.has_file' : 'visitor.nothing_to_do', 'the person has this file');
+  }
+  if (patient && task === 'register') throw new Trouble(file?.unclaimed ? 'visitor.has_file' : 'visitor.has_account', 'the person has a file');
+  // A file without a key has a name, so its claim belongs to the person who has that file.
+  if (patient !== did && (patient || task === 'claim')) throw new Trouble('visitor.other_person', 'the code is for another file');
+  return task;
+}
+
+/**
+ * The day on which somebody comes of age; empty if that is over, or the birth date is not a whole day.
+ * @param {string | null} born
+ * @param {string} today
+ */
+export function dayOfAge(born, today) {
+  if (born?.length !== 10) return '';
+  const day = new Date(`${born}T00:00Z`);
+  day.setUTCFullYear(day.getUTCFullYear() + ADULT_YEARS);
+  const text = day.toISOString().slice(0, 10);
+  return text > today ? text : '';
+}
+
+/**
+ * The hospital's number as people know it, without its system.
+ * @param {Person} person
+ */
+export const numberOf = ({ number }) => (number?.startsWith('|') ? '' : number?.split('|').at(-1) ?? '');

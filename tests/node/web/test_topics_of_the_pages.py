@@ -1,0 +1,23 @@
+"""The switches of "Keep private" name the labels that the command line names."""
+
+import json
+import subprocess
+
+from caretrace.protocol.codes import SENSITIVITIES, labels_meant
+from node.fhir.topics import RULES
+from tests.support.source_tree import ROOT
+
+TABLES = """
+    const [{ LABELS }, { TOPICS }] = await Promise.all([import('./js/labels.js'), import('./pages/topics.js')]);
+    console.log(JSON.stringify([LABELS, TOPICS]));"""
+
+
+def test_each_switch_has_the_labels_of_its_codes_and_each_guessed_topic_has_a_switch() -> None:
+    command = ["node", "--input-type=module", "--eval", TABLES]
+    labels, topics = json.loads(subprocess.run(command, cwd=ROOT / "node/web", check=True, capture_output=True).stdout)
+
+    assert labels == [*SENSITIVITIES]
+    for topic in topics:
+        meant = dict.fromkeys(label for code in topic["codes"] for label in labels_meant(code, "deny"))
+        assert (topic["labels"], len(topic["codes"]) <= 2) == ([*meant], True)
+    assert {each for topic in topics for each in (*topic["labels"], *topic["categories"])} >= {*RULES}
