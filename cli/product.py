@@ -506,20 +506,31 @@ def take_back(session: Session, pack: One, who: str | None) -> Answer:
     return _act(session, "take-back", pack._asdict() | {"patient": who and find_did(session, who)})
 
 
-@product.command("undo", example="caretrace product undo --gtin 00614141123452 --serial 0042 --node pharmacy")
+@product.command(
+    "undo",
+    example="caretrace product undo --gtin 00614141123452 --serial 0042 --node pharmacy\n"
+    "caretrace product undo --gtin 00614141123452 --lot S-9 --quantity 2 --patient pia --node pharmacy",
+)
 @gtin
 @lot
-@packs
+@counted_packs
+@click.option("--patient", "who", metavar="PATIENT", help="Without serial numbers: the patient who got them.")
+@click.option("--ward", metavar="NAME", help="Without serial numbers: the ward that got them.")
 @writing
-def undo(session: Session, gtin: str, lot: str | None, numbers: list[str]) -> Answer:
+def undo(
+    session: Session, gtin: str, lot: str | None, numbers: list[str], quantity: int | None, **recipient: str | None
+) -> Answer:
     """Return packs to stock that were dispensed or decommissioned by mistake in the last 10 days.
 
     Use it only if the packs never left the house: they can be dispensed again at once. Destroyed packs cannot be
-    returned. Requires protocol version 1.
+    returned. --quantity means the last packs that --patient or --ward got, or else the last decommissioned ones.
+    Requires protocol version 1.
     """
-    if not numbers:
-        raise usage_error("name the packs", "--serial SERIAL, or --serials FILE")
-    return _act(session, "undo", named_packs(gtin, lot, numbers, None))
+    who, ward = recipient["who"], recipient["ward"]
+    if (who and ward) or (numbers and (who or ward)):
+        raise usage_error("name the packs in one way", "serial numbers, or --quantity with either --patient or --ward")
+    wish = named_packs(gtin, lot, numbers, quantity) | {"patient": who and find_did(session, who), "ward": ward}
+    return _act(session, "undo", wish)
 
 
 @product.command(

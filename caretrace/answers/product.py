@@ -265,6 +265,9 @@ class CounterVerdict(Struct, kw_only=True):
     """What a pharmacist may do with a scanned pack. ``answer`` is the code of the sentence for them.
 
     A pack that this member has ``given`` out also says by whom, and whether that is ``reported`` to the ledger.
+    If it has no serial number, ``handover`` names that act. ``expiry`` is from the barcode, and ``expires`` from the
+    ledger. ``unconfirmed`` says that the number belongs to an implant, for which a release up to 0.5.0 may have chosen
+    it.
     """
 
     answer: str
@@ -280,6 +283,77 @@ class CounterVerdict(Struct, kw_only=True):
     given_by: Omittable[Did | None] = UNSET
     reported: Omittable[bool] = UNSET
     fault: Omittable[str | None] = UNSET
+    product: Omittable[Product | None] = UNSET
+    expires: Omittable[Time] = UNSET
+    handover: Omittable[str] = UNSET
+    unconfirmed: Omittable[bool] = UNSET
+
+
+class CustodyStep(Struct, kw_only=True):
+    """A member that has ``made`` or ``received`` a pack, or to which it is ``on-its-way``. It may be unknown."""
+
+    member: str | None
+    action: str
+    time: Time
+
+
+class Custody(Struct, kw_only=True):
+    """Who had a pack, the manufacturer first. Packs without serial numbers may have come on several ``ways``.
+
+    Only the member that has a pack knows its way. Others get no way, but the ``manufacturer``.
+    """
+
+    manufacturer: str
+    ways: list[list[CustodyStep]]
+    more_ways: int
+
+
+class GoodsLine(Struct, kw_only=True):
+    """Packs of one lot. ``serials`` is null if they have no serial numbers, and empty if they are too many to list."""
+
+    gtin: str
+    product: Product | None
+    lot: str
+    expires: Time
+    packs: int
+    recalled_packs: int
+    serials: list[str] | None
+
+
+class ClosedContainer(Struct, kw_only=True):
+    """A closed container, and all packs in it."""
+
+    sscc: str | None
+    lines: list[GoodsLine]
+
+
+class ArrivingShipment(Struct, kw_only=True):
+    """What is still on its way in a shipment: loose packs, and containers."""
+
+    shipment: Id
+    sender: str
+    time: Time
+    until: Time
+    documents: list[str]
+    lines: list[GoodsLine]
+    containers: list[ClosedContainer]
+
+
+class Arrivals(Struct, kw_only=True):
+    """The shipments that this member can receive, the oldest first, and the containers that it can unpack."""
+
+    shipments: list[ArrivingShipment]
+    containers: list[ClosedContainer]
+
+
+class RecallTask(Struct, kw_only=True):
+    """Something to do about a recall: clear the ``shelf``, or tell a ``patient`` or a ``ward``, which ``who`` names."""
+
+    task: Hex
+    kind: str
+    who: str | None
+    done: Time | None
+    done_by: Did | None
 
 
 class RecallNotice(Struct, kw_only=True):
@@ -291,14 +365,18 @@ class RecallNotice(Struct, kw_only=True):
     shelf: list[str]
     recalled_packs: int
     patients: list[Did]
+    possibly: list[Did] = []
     wards: list[str]
+    product: Product | None = None
+    tasks: list[RecallTask] = []
 
 
 class UnreportedPack(Struct, kw_only=True):
     """A pack that was given out, and that the ledger does not know of yet or has refused."""
 
     gtin: str
-    serial: str
+    serial: str | None
+    lot: str | None = None
     given: Time
     refusal: str | None
 

@@ -1,7 +1,6 @@
 """The forms of the acts on goods that an operator can request. Each form also carries its act out."""
 
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Annotated, Any
 
 import msgspec
@@ -205,7 +204,7 @@ class Single(_Form, frozen=True, kw_only=True):
 
     def from_stock(self, trade: SupplyChain) -> Pack:
         """Return the pack, or any usable one of its lot if these have no serial numbers."""
-        return self.pack(lambda gtin, lot: trade.lot_stock.choose(gtin, lot, 1, "usable only")[0])
+        return self.pack(lambda gtin, lot: trade.lot_stock.to_give(gtin, lot, 1)[0])
 
 
 class Dispense(Single, frozen=True, kw_only=True):
@@ -227,7 +226,8 @@ class Issue(Packs, frozen=True, kw_only=True):
         """Carry out the request."""
         if (self.quantity or len(self.serials)) > ISSUED_MAX:
             raise TradeError("request.invalid", f"a ward gets at most {ISSUED_MAX} packs at once", "serials")
-        return await trade.counter.issue(self.each(trade, "usable only"), self.ward)
+        packs = trade.lot_stock.to_give(*self.counted_lot(), self.quantity) if self.quantity else self.numbered()
+        return await trade.counter.issue(packs, self.ward)
 
 
 class Implant(Single, frozen=True, kw_only=True):
@@ -257,15 +257,34 @@ class TakeBack(Single, frozen=True, kw_only=True):
         patient = person(self.patient, "patient")
         if trade.implants.remove_by_lot(*self.lot_name(), patient):
             return []
-        return [await trade.counter.take_back(self.pack(partial(trade.lot_stock.given_to, patient=patient)))]
+        return [await trade.counter.take_back(self.pack(lambda *lot: trade.lot_stock.given_to(*lot, patient)[0]))]
 
 
-class Undo(_Numbers, frozen=True, kw_only=True):
-    """Packs that were dispensed or decommissioned here by mistake, and never left."""
+class Undo(Packs, frozen=True, kw_only=True):
+    """Packs that were dispensed or decommissioned here by mistake, and never left.
+
+    A quantity means the last ones that a ``patient`` or a ``ward`` got, or else the last decommissioned ones.
+    """
+
+    patient: _Text | None = None
+    ward: _Text | None = None
 
     async def act(self, trade: SupplyChain) -> list[Done]:
         """Carry out the request."""
-        return await trade.mistakes.undo(self.numbered())
+        if len({self.patient, self.ward} - {None}) > (self.quantity is not None):
+            raise TradeError("request.invalid", "name a patient or a ward, and only with a quantity", "quantity")
+        if self.quantity is None:
+            return await trade.mistakes.undo(self.numbered())
+        lot = self.counted_lot()
+        if self.patient is not None:
+            recipient = person(self.patient, "patient")
+            if self.quantity == 1 and trade.implants.remove_by_lot(*lot, recipient):
+                return []
+        elif self.ward is not None:
+            recipient = trade.book.ward(self.ward)
+        else:
+            return await trade.mistakes.undo(trade.lot_stock.ended_last(*lot, self.quantity))
+        return await trade.mistakes.undo(trade.lot_stock.given_to(*lot, recipient, self.quantity))
 
 
 class Uncommission(Single, frozen=True, kw_only=True):

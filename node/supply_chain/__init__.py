@@ -9,6 +9,8 @@
 | ``lot_stock`` | chooses packs for goods that have only a lot |
 | ``verification`` | chooses a pack's verdict, and tells where it came from |
 | ``inventory`` | lists stock, shipments, recalls and quarantines |
+| ``arrivals`` | lists what a pharmacy can receive and unpack |
+| ``recall_work`` | lists what a pharmacy must do about recalls, and notes what is done |
 | ``sending`` | submits calls to the ledger through another member, so that they do not reveal the holder |
 | ``deliveries`` | sends messages to other members: about shipments, and reports about recalls |
 | ``recalls`` | writes those reports, and answers each recall once |

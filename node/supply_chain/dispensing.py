@@ -155,7 +155,7 @@ class Counter:
         unit = self._stock.unit(pack)
         held = self._stock.holding_of(unit)
         if held.entry.is_closed:
-            raise TradeError("product.in_container", f"take pack {pack.serial} out of its container first", "serial")
+            raise TradeError("product.in_container", f"take {pack} out of its container first", "serial")
         shown = show_verdict(self._ledger.state, *unit, self._ledger.head.header.time_ms // 1000)
         if (code := _REFUSALS.get(shown.verdict)) is not None:
             raise TradeError(code, f"{pack} of {pack.gtin}: {REFUSALS[code].words}", "serial")
@@ -182,7 +182,7 @@ class Counter:
         """
         dispensed = UNITS.get(self._ledger.state, unit_id(*self._stock.unit(pack))).dispensed
         if dispensed is None or not self._book.is_own(dispensed.holder):
-            raise TradeError("product.not_dispensed", f"this member has not dispensed pack {pack.serial}", "serial")
+            raise TradeError("product.not_dispensed", f"this member has not dispensed {pack}", "serial")
         return dispensed.holder
 
     async def decommission(self, packs: Sequence[Pack], ending: Ending) -> list[Done]:
@@ -283,10 +283,12 @@ class Counter:
     async def recall(self, gtin: str, lot: str, packs: Sequence[Pack], level: Level) -> list[Done]:
         """Recall a lot, or only some packs of it, as its maker or a regulator.
 
+        Nobody can tell packs without serial numbers apart, so their recall concerns the whole lot.
+
         Raises:
             TradeError: one of the packs was never commissioned.
         """
-        if not packs:
+        if not packs or is_placeholder(packs[0].serial):
             return [Done(await self._sending.in_own_name("product.recall", Recall(gtin, lot, None, (), level)))]
         named = await trio.to_thread.run_sync(lambda: runs_by_series(map(self._stock.unit, packs)))
         new = {series: without(runs, self._series(series).recalled) for series, runs in named.items()}
@@ -390,11 +392,10 @@ class Handovers(Follower[Unit]):
             self._book.note_handover(replace(noted, tx_id=done.transaction))
             await self._settlement.wait_for(done.transaction)
 
-    def given_by(self, unit: Unit) -> bytes | None:
-        """Return the DID of the pharmacist who gave a pack out; None if nobody did at this counter."""
+    def current(self, unit: Unit) -> Handover | None:
+        """Return how a pack was given out; None if it is in stock, or was not given out at this counter."""
         dispensing = self._own_dispensing(unit)
-        found = (each for each in self._book.handovers(unit) if each.tx_id in (None, dispensing))
-        return next((each.pharmacist for each in found), None)
+        return next((each for each in self._book.handovers(unit) if each.tx_id in (None, dispensing)), None)
 
     def _own_dispensing(self, unit: Unit) -> bytes | None:
         dispensed = UNITS.get(self._context.state, unit_id(*unit)).dispensed
@@ -421,7 +422,7 @@ class Handovers(Follower[Unit]):
                 done = await self._counter.dispense(pack, handover.recipient, given_s=handover.time_s)
                 await self._settlement.wait_for(done.transaction)
         except TradeError as error:
-            log.warning("pack %s of %s was given out, but is not reported: %s", pack.serial, pack.gtin, error)
+            log.warning("%s of %s was given out, but is not reported: %s", pack, pack.gtin, error)
             if error.code.startswith("product.") and self._own_dispensing(unit) is None:
                 self._book.close_handover(unit, None, error.code)
                 self._book.note_part(*unit, handover.recipient)  # A recall must still find the patient.

@@ -283,7 +283,7 @@ class Implants:
         """Return the class of a recall of the whole lot, if any, and whether single packs of it are recalled."""
         entry = LOTS.get(self._context.state, lot_id(gtin, lot))
         level = None if entry is None else entry.level
-        return level, any(each.recalled for each in self._lots.series(gtin, lot).values())
+        return level, self._lots.is_partly_recalled(gtin, lot)
 
     def _implants(self, patient: bytes | None, is_wanted: Callable[[str, str], bool]) -> Iterator[Implant]:
         state = self._context.state
@@ -305,6 +305,13 @@ class Implants:
                         is_named_by_recall=holds(entry.recalled, given.number),
                     )
         yield from (Implant(**each._asdict()) for each in self._book.lot_implants(patient))
+
+    def is_unconfirmed(self, unit: Unit) -> bool:
+        """Tell whether a unit is in a patient by a serial number that may have been chosen instead of scanned."""
+        dispensed = UNITS.get(self._context.state, unit_id(*unit)).dispensed
+        if dispensed is None or self._book.is_scanned(dispensed.patient) or self._serials.printed(unit) is None:
+            return False
+        return any(commitment == dispensed.patient for commitment, *_ in self._book.implants(unit.series))
 
     def is_named(self, patient: bytes) -> bool:
         """Tell whether a patient permits this member to know which devices they have."""

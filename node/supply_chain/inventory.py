@@ -120,8 +120,8 @@ class Inventory:
     def of_lot(self, lot: bytes) -> LotSpread:
         """Return what each member has reported of a recalled lot, and who got packs of it here.
 
-        If only some packs of the lot are recalled, nobody is named who got others. ``possibly`` has the
-        patients whose implant may be one of them; they are in ``patients`` too.
+        If only some packs of the lot are recalled, nobody is named who got other serial numbers. ``possibly`` has
+        the patients whose implant may be one of them; they are in ``patients`` too.
         """
         holders = []
         for member, report in self._book.reports(lot):
@@ -131,7 +131,7 @@ class Inventory:
         entries = {series: SERIES.get(self._ledger.state, series) for series in self._book.series()}
         of_lot = {series: entry for series, entry in entries.items() if entry is not None and entry.lot == lot}
         given = [(series, number, who) for series in of_lot for number, who in self._recipients(series)]
-        if any(entry.recalled for entry in of_lot.values()):
+        if any(entry.recalled and self._stock.has_serials(series) for series, entry in of_lot.items()):
             given = [each for each in given if self._stock.recalled(each[0], (Run(each[1], 1),))]
         recipients = {who for *_, who in given}
         wards = {each: name for each in recipients if (name := self._book.ward_name(each)) is not None}
@@ -197,6 +197,7 @@ class Inventory:
                         shelf=here.recalled,
                         recalled_packs=here.recalled_packs,
                         patients=here.patients,
+                        possibly=here.possibly,
                         wards=here.wards,
                     )
                 )

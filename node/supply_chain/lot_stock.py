@@ -4,25 +4,30 @@ The ledger counts units by their place in a list. For such goods, the list has p
 the lot are alike, so any unit may stand for one. A real serial number is never chosen: only a scan can tell it.
 """
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from typing import Final, Literal
 
 from caretrace.protocol.product import lot_id, unit_id
 from caretrace.protocol.product_state import (
+    ENDINGS,
     HOLDINGS,
     LOTS,
     SERIES,
     UNITS,
     HoldingEntry,
     LotEntry,
+    Runs,
     SeriesEntry,
     holds,
+    joined,
     without,
 )
+from node.contracts.product import UNDO_DAYS
 from node.member.context import MemberContext
 from node.supply_chain.serials import Serials, Unit, is_placeholder
-from node.supply_chain.stock import Pack, Stock, StockStore, TradeError
+from node.supply_chain.stock import Pack, Stock, StockStore, TradeError, runs_of
 
 CHOSEN_MS = 10 * 60_000
 """For this long, the call that a unit was chosen for may be pending. Other calls take other units if they can."""
@@ -69,7 +74,7 @@ class LotStock:
         self.entry(gtin, lot)
         if not (found := self.series(gtin, lot)):
             raise TradeError("product.lists_missing", f"this node has no list of the packs of lot {lot}", "lot")
-        return any(self._serials.printed(Unit(series, 0)) for series in found)
+        return any(map(self._stock.has_serials, found))
 
     def check_new(self, gtin: str, lot: str, *, has_serials: bool) -> None:
         """Check that new packs are like the others of their lot.
@@ -86,6 +91,21 @@ class LotStock:
             raise TradeError("product.serial_needed", f"the packs of lot {lot} have serial numbers", "serial")
         return self.series(gtin, lot)
 
+    def is_partly_recalled(self, gtin: str, lot: str) -> bool:
+        """Tell whether single packs of a lot are recalled."""
+        return any(each.recalled for each in self.series(gtin, lot).values())
+
+    def to_give(self, gtin: str, lot: str, quantity: int) -> list[Pack]:
+        """Return packs for a patient or a ward.
+
+        Raises:
+            TradeError: as for ``choose``; or some packs of the lot are recalled, and nobody can tell which.
+        """
+        if not self.has_serials(gtin, lot) and self.is_partly_recalled(gtin, lot):
+            detail = f"some packs of lot {lot} are recalled, and no serial number tells them from the others"
+            raise TradeError("product.recalled", detail, "lot")
+        return self.choose(gtin, lot, quantity, "usable only")
+
     def choose(
         self, gtin: str, lot: str, quantity: int, preference: Preference, inside: bytes | None = None
     ) -> list[Pack]:
@@ -100,37 +120,72 @@ class LotStock:
         found = (
             unit
             for is_quarantined in states
-            for is_chosen in (False, True)
-            for unit in self._units(series, inside)
-            if (holds(series[unit.series].quarantined, unit.number), unit in self._chosen_ms)
-            == (is_quarantined, is_chosen)
+            for unit in self._unchosen_first(
+                each
+                for each in self._units(series, inside)
+                if holds(series[each.series].quarantined, each.number) == is_quarantined
+            )
         )
         units = list(islice(found, quantity))
         if len(units) < quantity:
             place = "this member has unpacked" if inside is None else "it directly contains"
             detail = f"{quantity} packs of lot {lot} are needed, and {place} {len(units)} that can be taken"
             raise TradeError("product.not_holder", detail, "quantity")
-        self._chosen_ms |= dict.fromkeys(units, now_ms)
+        for unit in units:
+            self._chosen_ms.pop(unit, None)  # The order of this dictionary is that of the choices.
+            self._chosen_ms[unit] = now_ms
         return [self._pack(gtin, lot, unit) for unit in units]
 
+    def _unchosen_first(self, units: Iterable[Unit]) -> Iterator[Unit]:
+        """Yield the units that no call was chosen for, and then the others, the oldest choice first."""
+        chosen = set[Unit]()
+        for unit in units:
+            if unit in self._chosen_ms:
+                chosen.add(unit)
+            else:
+                yield unit
+        yield from (unit for unit in self._chosen_ms if unit in chosen)
+
     def _units(self, of: Iterable[bytes], inside: bytes | None) -> Iterator[Unit]:
-        state = self._context.state
+        state, gone = self._context.state, self._unreported()
         for series in of:
             for holding in self._book.holdings_with(series) if inside is None else (inside,):
                 entry = HOLDINGS.get(state, holding)
                 if entry is None:
                     continue
                 if inside is not None or (not self._is_packed(entry) and self._stock.key_of(state, entry)):
-                    for run in entry.runs_of(series):
-                        yield from (Unit(series, number) for number in range(run.first, run.first + run.count))
+                    yield from _units_in(series, without(entry.runs_of(series), gone[series]))
+
+    def _unreported(self) -> defaultdict[bytes, Runs]:
+        """Return, by series, the units that were given out while cut off. The ledger still has them in stock."""
+        numbers = defaultdict[bytes, list[int]](list)
+        for each in self._book.unreported():
+            if each.refusal is None:
+                numbers[each.series].append(each.number)
+        return defaultdict(tuple, {series: runs_of(found) for series, found in numbers.items()})
+
+    def samples(self, gtin: str, lot: str) -> list[Pack]:
+        """Return a pack of each way on which packs of a lot came here, or are coming. Nothing is chosen by that.
+
+        Raises:
+            TradeError: the packs of this lot have serial numbers.
+        """
+        state, ways = self._context.state, dict[frozenset[bytes], Unit]()
+        for series in self._unnumbered(gtin, lot):
+            for holding in self._book.holdings_with(series):
+                entry = HOLDINGS.get(state, holding)
+                if entry and (runs := entry.runs_of(series)) and self._stock.key_of(state, entry, arriving=True):
+                    ways.setdefault(frozenset(self._book.lineage_of(holding)), Unit(series, runs[0].first))
+        return [self._pack(gtin, lot, unit) for unit in ways.values()]
 
     def place(self, gtin: str, lot: str) -> Literal["here", "packed", "arriving", "elsewhere"]:
         """Tell where this member has usable packs of a lot. ``packed`` means only in closed containers."""
-        state, places = self._context.state, set[str]()
+        state, places, gone = self._context.state, set[str](), self._unreported()
         for series, of_series in self.series(gtin, lot).items():
+            unusable = joined(of_series.quarantined, gone[series])
             for holding in self._book.holdings_with(series):
                 entry = HOLDINGS.get(state, holding)
-                if entry is None or not without(entry.runs_of(series), of_series.quarantined):
+                if entry is None or not without(entry.runs_of(series), unusable):
                     continue
                 if self._stock.key_of(state, entry):
                     places.add("packed" if self._is_packed(entry) else "here")
@@ -141,18 +196,45 @@ class LotStock:
     def _is_packed(self, entry: HoldingEntry) -> bool:
         return entry.is_closed or self._stock.closed_around(entry) is not None
 
-    def given_to(self, gtin: str, lot: str, patient: bytes) -> Pack:
-        """Return a pack that a patient got here, and still has.
+    def given_to(self, gtin: str, lot: str, recipient: bytes, quantity: int = 1) -> list[Pack]:
+        """Return the packs that a patient or a ward got here last, and still has.
 
         Raises:
-            TradeError: the packs of this lot have serial numbers, or the patient has none.
+            TradeError: the packs of this lot have serial numbers, or the recipient has too few.
         """
+        found: list[tuple[int, Unit]] = []
         for series in self._unnumbered(gtin, lot):
             for commitment, given in self._book.given_of(series):
-                dispensed = UNITS.get(self._context.state, unit_id(series, given.number)).dispensed
-                if given.patient == patient and dispensed is not None and dispensed.patient == commitment:
-                    return self._pack(gtin, lot, Unit(series, given.number))
-        raise TradeError("product.not_dispensed", f"this patient got no pack of lot {lot} here", "patient")
+                if given.patient == recipient:
+                    dispensed = UNITS.get(self._context.state, unit_id(series, given.number)).dispensed
+                    if dispensed is not None and dispensed.patient == commitment:
+                        found.append((dispensed.time_ms, Unit(series, given.number)))
+        if len(found) < quantity:
+            detail = f"this patient or ward has {len(found)} packs of lot {lot} from here, not {quantity}"
+            raise TradeError("product.not_dispensed", detail, "patient")
+        return [self._pack(gtin, lot, unit) for _, unit in sorted(found, reverse=True)[:quantity]]
+
+    def ended_last(self, gtin: str, lot: str, quantity: int) -> list[Pack]:
+        """Return the packs that this member decommissioned last, as far as it can still undo that.
+
+        Raises:
+            TradeError: the packs of this lot have serial numbers, or there are too few.
+        """
+        state = self._context.state
+        since_ms = self._context.ledger.head.header.time_ms - UNDO_DAYS * 86_400_000
+        noted = (
+            ENDINGS.get(state, each) for series in self._unnumbered(gtin, lot) for each in self._book.endings_of(series)
+        )
+        endings = sorted((each for each in noted if each and each.time_ms >= since_ms), key=lambda each: -each.time_ms)
+        units = list(
+            islice((unit for each in endings for unit in _units_in(each.part.series, each.part.runs)), quantity)
+        )
+        if len(units) < quantity:
+            detail = f"only {len(units)} packs of lot {lot} were decommissioned here in the last {UNDO_DAYS} days"
+            raise TradeError(
+                "product.not_dispensed", f"{detail}; for dispensed packs, name the patient or the ward", "quantity"
+            )
+        return [self._pack(gtin, lot, unit) for unit in units]
 
     def commissioned_last(self, gtin: str, lot: str) -> Pack:
         """Return a pack of the newest commission of a lot.
@@ -169,3 +251,7 @@ class LotStock:
             # Only a maker's changed program can mix both in one list.
             raise TradeError("product.serial_needed", f"some packs of lot {lot} have serial numbers", "serial")
         return Pack(gtin, placeholder, lot)
+
+
+def _units_in(series: bytes, runs: Runs) -> Iterator[Unit]:
+    return (Unit(series, number) for run in runs for number in range(run.first, run.first + run.count))

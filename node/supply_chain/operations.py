@@ -696,7 +696,7 @@ class Containers:
         return list(self._stock.inside([max(found)[1]]))
 
     async def recall(self, sscc: str, level: Level) -> list[Done]:
-        """Recall all packs in a container, as their maker or a regulator.
+        """Recall all packs in a container, as their maker or a regulator. Without serial numbers, recall their lots.
 
         Raises:
             TradeError: this member knows no closed container with this label.
@@ -705,13 +705,16 @@ class Containers:
         for _, holding in self.closed(sscc):
             for stock in holding.stock:
                 inside[stock.series] = joined(inside[stock.series], stock.runs)
-        done = []
+        calls = []
         for series, runs in inside.items():
             entry, lot = self._stock.series_and_lot(series)
-            for some in in_calls(without(runs, entry.recalled)):
-                call = Recall(lot.gtin, lot.lot, series, some, level)
-                done.append(Done(await self._sending.in_own_name("product.recall", call)))
-        return done
+            if self._stock.has_serials(series):
+                calls += [
+                    Recall(lot.gtin, lot.lot, series, some, level) for some in in_calls(without(runs, entry.recalled))
+                ]
+            elif lot.level is None:
+                calls.append(Recall(lot.gtin, lot.lot, None, (), level))
+        return [Done(await self._sending.in_own_name("product.recall", call)) for call in dict.fromkeys(calls)]
 
     async def put_aside(self, sscc: str, reason: Reason) -> list[Done]:
         """Put all packs in a container into quarantine. From protocol version 3 on, it may be on its way.

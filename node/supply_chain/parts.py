@@ -6,12 +6,14 @@ from node.member.context import MemberContext
 from node.member.owed_calls import OwedCalls
 from node.member.peer_service import handlers_of
 from node.records.record_search import Listings
+from node.supply_chain.arrivals import Arrivals
 from node.supply_chain.deliveries import Deliveries
 from node.supply_chain.dispensing import Counter, Handovers
 from node.supply_chain.implants import Implants
 from node.supply_chain.inventory import Inventory, Quarantines
 from node.supply_chain.lot_stock import LotStock
 from node.supply_chain.operations import Containers, Contents, Lots, Mistakes, PartialReceipts, Shipping
+from node.supply_chain.recall_work import RecallWork
 from node.supply_chain.recalls import RecallAnswers, RecallReports
 from node.supply_chain.sending import Sending, Settlement
 from node.supply_chain.serials import Lists, Serials
@@ -51,6 +53,8 @@ class SupplyChain:
         self.inventory = Inventory(
             custodian.member, ledger, self.book, self.serials, self.stock, self.reports, self.implants
         )
+        self.arrivals = Arrivals(ledger, self.book, self.serials, self.stock)
+        self.recall_work = RecallWork(ledger, self.book, self.stock, self.lot_stock, self.inventory)
         self.cases = Quarantines(ledger, self.serials)
         self.verification = Verification(
             ledger, self.book, self.serials, self.lists, self.stock, self.lot_stock, self.cases

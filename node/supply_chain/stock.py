@@ -395,6 +395,10 @@ class StockStore:
         query = "SELECT ending FROM endings WHERE series = ? AND first <= ? AND first + count > ?"
         return [row[0] for row in self._rows(query, unit.series, unit.number, unit.number)]
 
+    def endings_of(self, series: bytes) -> list[bytes]:
+        """Return the same for all units of a series."""
+        return [row[0] for row in self._rows("SELECT DISTINCT ending FROM endings WHERE series = ?", series)]
+
     def note_part(self, series: bytes, number: int, patient: bytes) -> None:
         """Note that a patient got a part of a pack, which stays here."""
         self._write("INSERT OR IGNORE INTO parts VALUES (?, ?, ?)", [(series, number, patient)])
@@ -466,6 +470,19 @@ class StockStore:
             self._file.executemany(
                 "INSERT OR REPLACE INTO products VALUES (?, ?, ?)", map(msgspec.structs.astuple, put)
             )
+
+    def note_task(self, task: bytes, pharmacist: bytes, time_s: int) -> None:
+        """Note who has done a task of a recall, and when. The first note stays."""
+        self._write("INSERT OR IGNORE INTO recall_tasks VALUES (?, ?, ?)", [(task, pharmacist, time_s)])
+
+    def reopen_task(self, task: bytes) -> None:
+        """Note that a task of a recall is not done after all."""
+        self._write("DELETE FROM recall_tasks WHERE task = ?", [(task,)])
+
+    def task_done(self, task: bytes) -> tuple[bytes, int] | None:
+        """Return who has done a task of a recall, and when; None if it is open."""
+        rows = self._rows("SELECT pharmacist, time_s FROM recall_tasks WHERE task = ?", task)
+        return rows[0] if rows else None
 
     def series(self) -> list[bytes]:
         """Return each series whose units this member has or had."""
@@ -589,7 +606,9 @@ class Pack(NamedTuple):
     expiry: str | None = None
 
     def __str__(self) -> str:
-        return f"a pack of lot {self.lot}" if is_placeholder(self.serial) else f"pack {self.serial}"
+        if not is_placeholder(self.serial):
+            return f"pack {self.serial}"
+        return "a pack without a serial number" if self.lot is None else f"a pack of lot {self.lot}"
 
 
 class OwnHolding(NamedTuple):
@@ -642,6 +661,10 @@ class Stock:
         listed = self._serials.find(pack.gtin, pack.serial)
         return [unit for unit in listed if SERIES.get(self._ledger.state, unit.series) is not None]
 
+    def has_serials(self, series: bytes) -> bool:
+        """Tell whether the packs of a series have serial numbers. Without its list, this node assumes that."""
+        return not is_placeholder(self._serials.serial_of(Unit(series, 0)) or "")
+
     def series_and_lot(self, series: bytes) -> tuple[SeriesEntry, LotEntry]:
         """Return the entries of a series that is on the ledger, and of its lot."""
         state = self._ledger.state
@@ -690,14 +713,15 @@ class Stock:
         return None
 
     def _elsewhere(self, unit: Unit) -> TradeError:
-        dispensed, pack = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed, self._serials.serial_of(unit)
+        dispensed, serial = UNITS.get(self._ledger.state, unit_id(*unit)).dispensed, self._serials.printed(unit)
+        pack = "the pack" if serial is None else f"pack {serial}"
         if dispensed is not None:
-            detail = f"pack {pack} was dispensed by transaction {dispensed.transaction.hex()}"
+            detail = f"{pack} was dispensed by transaction {dispensed.transaction.hex()}"
             if self._book.is_own(dispensed.holder):
                 detail = f"{detail} of this member on {show_time_ms(dispensed.time_ms)}: was it scanned twice?"
             return TradeError("product.already_dispensed", detail, "serial")
         where = ARRIVING if self.find(unit, arriving=True) is not None else "is not here"
-        return TradeError("product.not_holder", f"pack {pack} {where}", "serial")
+        return TradeError("product.not_holder", f"{pack} {where}", "serial")
 
     def container(self, sscc: str, *, arriving: bool = False, leaving: bool = False) -> OwnHolding:
         """Return this member's container with a label.

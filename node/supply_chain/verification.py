@@ -4,13 +4,13 @@
 into a verdict. ``Trace`` follows a pack back to its maker.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Literal, NamedTuple
 
 import trio
 
-from caretrace.answers.product import PackStep, PackVerdict
+from caretrace.answers.product import CustodyStep, PackStep, PackVerdict
 from caretrace.protocol import gs1
 from caretrace.protocol.codec import encode
 from caretrace.protocol.declaring import StateReader
@@ -261,12 +261,11 @@ class Verification:
             return replace(known, standing="recalled")
         if not is_complete:
             raise TradeError("product.lists_missing", _LISTS_MISSING, "gtin")
-        return replace(
-            known,
-            place=self._lots.place(gtin, lot),
-            lacks_serial=self._lots.has_serials(gtin, lot),
-            is_partly_recalled=any(each.recalled for each in self._lots.series(gtin, lot).values()),
-        )
+        has_serials, is_partly_recalled = self._lots.has_serials(gtin, lot), self._lots.is_partly_recalled(gtin, lot)
+        if is_partly_recalled and not has_serials:
+            return replace(known, standing="recalled")  # This pack may be one of them.
+        place = self._lots.place(gtin, lot)
+        return replace(known, place=place, lacks_serial=has_serials, is_partly_recalled=is_partly_recalled)
 
     def lot_proof(self, gtin: str, lot: str) -> bytes:
         """Return the receipt of a lot's entry in the state."""
@@ -383,6 +382,19 @@ class _Step(NamedTuple):
 
     place: _Position
     event: Any
+
+
+def custody_of(history: Iterable[PackStep]) -> list[CustodyStep]:
+    """Return who had a pack with this history. Shipments that came back changed nothing."""
+    steps: list[CustodyStep] = []
+    for each in history:
+        if each.action == "commissioned":
+            steps.append(CustodyStep(member=each.member or None, action="made", time=each.time))
+        elif each.action == "shipped" and not each.came_back:
+            steps.append(CustodyStep(member=each.to or None, action="on-its-way", time=each.time))
+        elif each.action == "received" and steps[-1].action == "on-its-way":
+            steps[-1].action, steps[-1].time = "received", each.time
+    return steps
 
 
 class Trace:

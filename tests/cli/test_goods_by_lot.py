@@ -183,3 +183,38 @@ def test_a_node_cannot_call_a_recalled_lot_genuine(
     monkeypatch.setattr(Node, "get", lying)
 
     assert refusal(network, "north", "verify", *SCREWS, exit_code=6) == "receipt.invalid"
+
+
+def test_a_mistake_is_undone_for_the_named_patient_or_ward_or_else_for_the_last_decommissioning(
+    network: Operated,
+) -> None:
+    undo = ("undo", *SCREWS, "--quantity")
+    product(network, "north", "implant", *SCREWS, *PATIENT)
+    product(network, "north", "issue", "--ward", "Ward 3", *SCREWS, "--quantity", "3")
+    product(network, "north", "decommission", *SCREWS, "--quantity", "2")
+    product(network, "north", "decommission", *SCREWS, "--quantity", "4", "--how", "destroyed")
+    for words in (("3",), ("2", *PATIENT), ("1", "--ward", "Ward 4")):
+        assert refusal(network, "north", *undo, *words) == "product.not_dispensed"
+
+    product(network, "north", *undo, "2")
+    product(network, "north", *undo, "2", "--ward", "Ward 3")
+    assert (screws(network, "north"), len(implants(network, "north"))) == (14, 1)
+    product(network, "north", *undo, "1", *PATIENT)
+    assert (screws(network, "north"), implants(network, "north")) == (15, [])
+
+    product(network, "north", "recall", *SCREWS)
+    here = product(network, "north", "lot", *SCREWS)["here"]
+    assert (here["patients"], here["wards"]) == ([], ["Ward 3"])
+
+
+def test_recalled_packs_that_join_a_lot_without_serial_numbers_stop_all_of_it(network: Operated) -> None:
+    product(network, "north", "dispense", *SCREWS, *PATIENT)
+    wrong = ("--gtin", GTIN, "--lot", "S-6")
+    product(network, "north", "commission", *wrong, "--expiry", "2099-12-31", "--quantity", "2")
+    product(network, "north", "recall", *wrong)
+
+    product(network, "north", "correct-lot", *wrong, "--new-lot", "S-9")
+
+    assert product(network, "north", "verify", *SCREWS, exit_code=6)["verdict"] == "recalled"
+    assert refusal(network, "north", "dispense", *SCREWS, *PATIENT) == "product.recalled"
+    assert product(network, "north", "lot", *SCREWS)["here"]["patients"] == [PATIENT[1]]

@@ -7,5 +7,6 @@
 | ``capture`` | takes the events of a document one by one; start here |
 | ``comparison`` | reads what an event says about goods, and compares that with the ledger |
 | ``operations`` | submits the missing calls, and follows packs that were made from others |
+| ``quantities`` | chooses packs for events that name a lot and a number, and tells whose act such an event is |
 | ``store`` | keeps each event under its hash, and answers queries |
 """

@@ -27,6 +27,7 @@ from node.supply_chain.epcis.comparison import (
     Observed,
     UnprovenError,
     makes_packs,
+    quantities_of,
     step_of,
 )
 from node.supply_chain.epcis.document import Document, read_event
@@ -308,6 +309,8 @@ class DocumentRun:
                 await self._stop_remade(each)
                 if isinstance(each.event, TransformationEvent) and self._results[each.place].get("status") != "refused":
                     await self._tools.remade.connect_lots(each.event)
+        if any(quantities_of(each.event) and self._results[each.place].get("transactions") for each in group):
+            await self._write()  # After a crash, only the stored event keeps a quantity from counting twice.
 
     async def _stop_remade(self, each: Checked) -> None:
         """If an event shows that packs were made from unusable ones, put the packs made by earlier documents aside."""
@@ -373,6 +376,7 @@ class DocumentRun:
 
         Returns the status, what the ledger does not prove, and the serial numbers and lots that nobody commissioned.
         """
+        await self._tools.parts.learn(each.event)
         part = await self._tools.parts.without_missing(self._tools.parts.of(each.event, self._contents))
         if part.event is None:
             return "captured", part.observed, ()

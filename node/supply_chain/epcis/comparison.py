@@ -54,6 +54,7 @@ from node.supply_chain.epcis.model import (
 from node.supply_chain.epcis.store import EventStore
 from node.supply_chain.parts import SupplyChain
 from node.supply_chain.stock import Pack, Terms, TradeError, runs_by_series
+from node.supply_chain.verification import LEARN_TIMEOUT_S
 from node.views.rendering import show_time_s
 from storage.ledger import Ledger
 
@@ -183,6 +184,17 @@ def lots_in(quantities: Iterable[Quantity]) -> list[Mapping[str, str]]:
     """Return the lots in a list of quantities."""
     classes = (identifiers(each.epc_class) or {} for each in quantities)
     return [elements for elements in classes if "01" in elements and "10" in elements]
+
+
+def count_of(quantity: Quantity) -> int | None:
+    """Return a quantity as a number of packs; None if it is missing, or a measure such as a weight."""
+    is_counted = quantity.uom in (None, "C62", "EA", "H87")  # One, each, and piece.
+    return int(quantity.quantity) if is_counted and quantity.quantity and quantity.quantity % 1 == 0 else None
+
+
+def quantities_of(event: AnyEvent) -> list[Quantity]:
+    """Return the quantities in all lists of an event."""
+    return [each for field in _QUANTITIES for each in getattr(event, field, ())]
 
 
 # --- Reading: the lot and the expiry of new packs ---------------------------------------------------------------------
@@ -317,7 +329,7 @@ def _names(event: AnyEvent) -> set[str]:
 Observed = Literal["goods", "packs", "container", "receiver", "partner", "lot", "condition", "declared_wrong"]
 OBSERVED_WORDS: Mapping[Observed, str] = {
     "goods": "the ledger does not have all goods that the event names",
-    "packs": "the event names a number of packs of a lot: the ledger moves packs only by their serial numbers",
+    "packs": "the event names an amount of a lot: the ledger needs its serial numbers, or a number if it has none",
     "container": "the ledger does not have this case, only the packs in it",
     "receiver": "no destination is a member: the ledger does not have this shipment",
     "partner": "it happened at another member's place: the ledger has it once that member reports it",
@@ -411,10 +423,31 @@ class LedgerParts:
             return LedgerPart(msgspec.structs.replace(part, action="OBSERVE"), (*observed, "container"))
         if self._goes_to_others(part):
             return LedgerPart(msgspec.structs.replace(part, biz_step=_OTHER_STEP), (*observed, "receiver"))
-        is_moved = step_of(part) in SHIPPING | RECEIVING
-        if is_moved and any(map(self._is_lot, getattr(part, "quantity_list", ()))):
-            return LedgerPart(part, (*observed, "packs"))
-        return LedgerPart(part, observed)
+        return LedgerPart(part, tuple(dict.fromkeys((*observed, *self._unproven_quantities(part)))))
+
+    def _unproven_quantities(self, event: AnyEvent) -> Iterator[Observed]:
+        """Yield why the ledger cannot move or give out amounts that an event names."""
+        step, is_packing = step_of(event), isinstance(event, AggregationEvent) and event.action != "OBSERVE"
+        is_moved = step in SHIPPING | RECEIVING
+        if makes_packs(event) or not (is_moved or is_packing or step in GIVING | ENDING):
+            return
+        for each in getattr(event, "quantity_list", ()) or getattr(event, "child_quantity_list", ()):
+            elements = identifiers(each.epc_class) or {}
+            if not self._is_lot(each):
+                yield "goods"
+            elif self._origin.is_counted(elements["01"], elements["10"]):
+                if count_of(each) is None:
+                    yield "packs"
+            elif is_moved and hasattr(event, "quantity_list"):
+                yield "packs"
+
+    async def learn(self, event: AnyEvent) -> None:
+        """Fetch the lists that tell whether the lots in an event's quantities have serial numbers."""
+        for each in lots_in(quantities_of(event)):
+            gtin, lot = each["01"], each["10"]
+            if LOTS.get(self._ledger.state, lot_id(gtin, lot)) and not self._trade.lot_stock.series(gtin, lot):
+                with trio.move_on_after(LEARN_TIMEOUT_S):
+                    await self._trade.lists.learn(gtin)
 
     async def without_missing(self, part: LedgerPart) -> LedgerPart:
         """If an event recalls goods or puts them into quarantine, leave out packs and lots that nobody commissioned.
@@ -450,7 +483,8 @@ class LedgerParts:
     ) -> list[list[str]] | list[list[Quantity]]:
         """Return, for each thing in a field of an event, the goods that the ledger follows."""
         if field in _QUANTITIES:
-            return [[each] if self._is_followed_kind(each) else [] for each in things]
+            is_new = field == "output_quantity_list" or makes_packs(event)
+            return [[each] if self._is_followed_kind(each, is_new=is_new) else [] for each in things]
         if field == "output_epc_list" or (field == "epc_list" and makes_packs(event)):
             products = [(identifiers(uri) or {}).get("01") for uri in things]
             made = {gtin for gtin in set(products) if gtin and self._is_made(gtin)}
@@ -475,9 +509,10 @@ class LedgerParts:
         """Tell whether the ledger has packs of a product, or this member makes it."""
         return self._is_product(gtin) or self._origin.is_maker(gtin)
 
-    def _is_followed_kind(self, quantity: Quantity) -> bool:
-        gtin = (identifiers(quantity.epc_class) or {}).get("01")
-        return gtin is not None and self._is_product(gtin)
+    def _is_followed_kind(self, quantity: Quantity, *, is_new: bool) -> bool:
+        elements = identifiers(quantity.epc_class) or {}
+        is_packs = is_new and "10" in elements and count_of(quantity) is not None
+        return "01" in elements and (self._is_made if is_packs else self._is_product)(elements["01"])
 
     def _is_product(self, gtin: str) -> bool:
         """Tell whether packs of a product were ever commissioned on the ledger."""
@@ -546,6 +581,15 @@ class Origin:
         """Tell whether this member makes a product."""
         rights = COMPANY_PREFIXES.get(self._ledger.state)
         return any(each.member == self._trade.member and gs1.is_of_company(gtin, each.prefix) for each in rights)
+
+    def is_counted(self, gtin: str, lot: str) -> bool:
+        """Tell whether the ledger has a lot whose packs have no serial numbers.
+
+        Raises:
+            TradeError: it has the lot, but its lists are missing here.
+        """
+        is_known = LOTS.get(self._ledger.state, lot_id(gtin, lot)) is not None
+        return is_known and not self._trade.lot_stock.has_serials(gtin, lot)
 
     def _is_another(self, member: str | None) -> bool:
         return member not in (None, self._trade.member)
@@ -637,6 +681,12 @@ class Origin:
             if terms is not None and acts_for(self._trade.member, terms.parties.receiver, self._ledger.state)
         ]
 
+    def had_sender(self, sscc: str) -> bool:
+        """Tell whether another member has shipped a container to this one."""
+        book = self._trade.book
+        outermost = (book.terms_of(self.around(holding)) for holding in book.labelled(sscc))
+        return any(terms and self.parties(terms)[0] != self._trade.member for terms in outermost)
+
     def had_others(self, packs: list[Pack], containers: list[str]) -> bool:
         """Tell whether another member received these goods before they were shipped here."""
         return len(self._way(packs, containers)) > 1
@@ -679,7 +729,7 @@ class Origin:
             terms = self._trade.book.terms_of(shipment)
             if terms is None:
                 continue
-            sender, receiver = self._parties(terms)
+            sender, receiver = self.parties(terms)
             if receiver in receivers and sender != self._trade.member:
                 is_earlier = milliseconds(event.event_time) <= terms.parties.time_s * 1000
                 if is_earlier or documents & set(terms.parties.documents):
@@ -736,12 +786,12 @@ class Origin:
             terms, entry = self._trade.book.terms_of(shipment), HOLDINGS.get(self._ledger.state, shipment)
             if terms is None or entry is None or self._trade.stock.key_of(self._ledger.state, entry):
                 return False
-            sender, its_receiver = self._parties(terms)
+            sender, its_receiver = self.parties(terms)
             if sender != self._trade.member or receiver not in (None, its_receiver):
                 return False
         return bool(outermost)
 
-    def _parties(self, terms: Terms) -> tuple[str, str]:
+    def parties(self, terms: Terms) -> tuple[str, str]:
         """Return the present names of a shipment's sender and receiver, which may have merged into other members."""
         state = self._ledger.state
         return present_name(terms.parties.sender, state), present_name(terms.parties.receiver, state)

@@ -9,7 +9,7 @@ transformation in which a member makes packs from other goods, and the recall of
 
 import logging
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, cast
@@ -37,6 +37,7 @@ from node.supply_chain.epcis.comparison import (
     Shipment,
     UnprovenError,
     condition_of,
+    count_of,
     is_ending,
     last_second,
     lot_fields,
@@ -60,6 +61,7 @@ from node.supply_chain.epcis.model import (
     expanded,
     identifiers,
 )
+from node.supply_chain.epcis.quantities import Counts, Quantities, counts_in
 from node.supply_chain.epcis.store import EventStore, StoreFullError
 from node.supply_chain.operations import Agreement, Lot
 from node.supply_chain.parts import SupplyChain
@@ -105,6 +107,7 @@ class Acts:
         self._origin = Origin(trade, ledger)
         self._conditions = Conditions(trade, ledger)
         self._partners = PartnersActs(trade, ledger)
+        self._quantities = Quantities(trade, ledger)
 
     def is_partners(self, later_shipments: Sequence[Shipment]) -> bool:
         """Tell whether one of the later shipments was a partner's. Then the earlier event is that partner's too."""
@@ -137,10 +140,12 @@ class Acts:
                 return await self._object(about, fields, ilmd)
             case AggregationEvent():
                 self._check_reported(event, named(event.child_epcs))
-                return await self._aggregation(event)
+                counts = self._quantities.of(event.child_quantity_list, named(event.child_epcs).containers)
+                done = await self._aggregation(event)
+                return await self._then(done, partial(self._pack_counted, event, counts)) if counts else done
             case TransformationEvent():
                 self._check_reported(event, named(event.input_epc_list))
-                return await self._transform(event, ilmd, others)
+                return await self._transform_all(event, ilmd, others)
             case TransactionEvent():
                 self._check_reported(event, named(event.epc_list or ()))
                 await self._partners.observe(named(event.epc_list or ()))
@@ -181,13 +186,97 @@ class Acts:
         recalled = await self._recall(event, found, fields, step) if said.is_recalled else []
         if event.action == "ADD":
             made = await self._commission(found.packs, ilmd)
-            return await self._then_aside(made, Named(found.packs, []), said.reason) if made else made
+            made = await self._then_aside(made, Named(found.packs, []), said.reason) if made else made
+            counts = self._new_counts(event.quantity_list, found.packs)
+            return await self._then(made, partial(self._make_counted, event, counts, ilmd)) if counts else made
         if step != "void_shipping" and (is_ending(event, said) or step in GIVING or said.reason):
-            self._refuse_lots(event)
+            self._refuse_lots(event.quantity_list, "epcList")
+        if event.quantity_list and step in RECEIVING:
+            await self._origin.wait_until_announced([], found.containers)
+        counts, done = self._quantities.of(event.quantity_list, found.containers), cast(list[Done] | None, [])
         if found.packs or found.containers:
             done = await self._act(event, found, said, step, fields)
-            return recalled + done if done else recalled or done
-        return recalled
+        done = recalled + done if done else recalled or done
+        return await self._then(done, partial(self._act_on_counted, event, counts, fields)) if counts else done
+
+    async def _then(
+        self, done: list[Done] | None, counted: Callable[[], Awaitable[list[Done] | None]]
+    ) -> list[Done] | None:
+        """Carry out the quantities of an event after its other goods. If they fail, only those are repeated safely."""
+        for each in done or ():
+            await self._trade.settlement.wait_for(each.transaction)
+        try:
+            more = await counted()
+        except UnprovenError as error:
+            raise UnprovenError(error.observed, [each.transaction for each in done or ()]) from None
+        return [*(done or ()), *(more or ())] or (None if None in (done, more) else [])
+
+    def _new_counts(self, quantities: Iterable[Quantity], packs: Iterable[Pack]) -> Counts:
+        """Return the new packs without serial numbers. Other quantities only count packs that have such numbers."""
+        numbered, state = {pack.gtin for pack in packs}, self._ledger.state
+        return Counts(
+            {
+                lot: count
+                for lot, count in counts_in(quantities).items()
+                if lot[0] not in numbered and (LOTS.get(state, lot_id(*lot)) is None or self._origin.is_counted(*lot))
+            }
+        )
+
+    async def _make_counted(self, event: AnyEvent, counts: Counts, ilmd: LotFields) -> list[Done] | None:
+        if other := next((lot for _, lot in counts if ilmd.lot not in (None, lot)), None):
+            raise TradeError("epcis.incomplete", f"the quantity is of lot {other}, and the ilmd has another", "ilmd")
+        made, reason = await self._quantities.commission(event, counts, ilmd.expiry), condition_of(event).reason
+        return await self._counted_aside(made, counts, reason) if made and reason else made
+
+    async def _counted_aside(self, before: list[Done], counts: Counts, reason: Reason) -> list[Done]:
+        for done in before:
+            await self._trade.settlement.wait_for(done.transaction)
+        return before + await self._trade.counter.put_aside(self._quantities.choose(counts, "usable only"), reason)
+
+    async def _act_on_counted(self, event: ObjectEvent, counts: Counts, fields: Json) -> list[Done] | None:
+        """Carry out an event about packs without serial numbers."""
+        said, step, quantities = condition_of(event), step_of(event), self._quantities
+        is_ended = step != "void_shipping" and is_ending(event, said)
+        if step not in SHIPPING | RECEIVING | GIVING | {"void_shipping"} and not is_ended and said.reason is None:
+            return []
+        if quantities.is_partners(event, counts):
+            raise UnprovenError("partner")
+        if step in GIVING:
+            return await self._dispense(Named(quantities.to_give(counts), []), said, fields)
+        if is_ended:
+            packs = quantities.choose(counts, "quarantined first")
+            return await self._end(Named(packs, []), is_destroyed=step == "destroying" or said.is_destroyed)
+        if step in SHIPPING:
+            packs = quantities.choose(counts, "quarantined first" if said.reason else "usable first")
+            return await self._send(event, Named(packs, []), said)
+        if step == "void_shipping":
+            return await quantities.answer(event, counts)
+        done: list[Done] = []
+        if step in RECEIVING:
+            if "returned" in said.words and isinstance(patient := fields.get(OWN_NAMESPACE + "patient"), str):
+                given_to = self._trade.lot_stock.given_to
+                packs = [pack for lot, count in counts.items() for pack in given_to(*lot, parse_did(patient), count)]
+                return [await self._trade.counter.take_back(pack) for pack in packs]
+            done = await quantities.answer(event, counts)
+        return await self._counted_aside(done, counts, said.reason) if said.reason else done
+
+    async def _pack_counted(self, event: AggregationEvent, counts: Counts) -> list[Done] | None:
+        """Put packs without serial numbers into a container, or take them out."""
+        outer = named([event.parent_id] if event.parent_id else []).containers
+        if not outer:
+            raise TradeError("epcis.incomplete", "the ledger follows containers by their SSCC", "parentID")
+        sscc, contents = outer[0], self._trade.contents
+        if event.action == "DELETE":
+            if self._origin.is_unpacked(event, sscc):
+                return None
+        elif self._origin.had_sender(sscc) and not self._quantities.of(event.child_quantity_list, outer):
+            return None  # It came with these packs in it.
+        if self._quantities.is_partners(event, counts) or self._origin.is_partners_packing(event, [], outer):
+            raise UnprovenError("partner")
+        if event.action == "ADD":
+            return await contents.put_in(self._quantities.choose(counts, "usable first"), [], sscc)
+        packs = self._quantities.choose(counts, "usable first", self._trade.stock.container(sscc).holding)
+        return await contents.take_out(packs, [], sscc)
 
     async def _act(
         self, event: ObjectEvent, found: Named, said: Condition, step: str | None, fields: Json
@@ -249,11 +338,16 @@ class Acts:
             await self._trade.settlement.wait_for(done.transaction)
         return before + await self._put_aside(found, reason)
 
-    def _refuse_lots(self, event: ObjectEvent) -> None:
-        """Refuse an event that names a lot and a number of packs, but not which packs."""
-        for elements in lots_in(event.quantity_list):
-            if LOTS.get(self._ledger.state, lot_id(elements["01"], elements["10"])) is not None:
-                raise TradeError("epcis.incomplete", "name the packs that are meant, in the epcList", "epcList")
+    def _refuse_lots(self, quantities: Iterable[Quantity], field: str) -> None:
+        """Refuse a lot without the serial numbers of its packs, or without their number if they have none."""
+        for each in quantities:
+            for elements in lots_in([each]):
+                gtin, lot = elements["01"], elements["10"]
+                if self._origin.is_counted(gtin, lot):
+                    if count_of(each) is None:
+                        raise TradeError("epcis.incomplete", f"give the number of packs of lot {lot}", "quantity")
+                elif LOTS.get(self._ledger.state, lot_id(gtin, lot)) is not None:
+                    raise TradeError("epcis.incomplete", f"name the packs that are meant, in the {field}", field)
 
     async def _put_aside(self, found: Named, reason: Reason) -> list[Done]:
         done = [each for sscc in found.containers for each in await self._trade.containers.put_aside(sscc, reason)]
@@ -282,8 +376,40 @@ class Acts:
         ending: Ending = "destroyed" if is_destroyed else "decommissioned"
         return done + (await self._trade.counter.decommission(packs, ending) if packs else [])
 
-    async def _transform(self, event: TransformationEvent, ilmd: LotFields, others: OtherEvents) -> list[Done] | None:
-        """Commission new packs, and decommission the packs that they were made from."""
+    async def _transform_all(
+        self, event: TransformationEvent, ilmd: LotFields, others: OtherEvents
+    ) -> list[Done] | None:
+        """Carry out a transformation, also for the packs without serial numbers that it uses and makes."""
+        used = self._quantities.of(event.input_quantity_list)
+        new = self._new_counts(event.output_quantity_list, named(event.output_epc_list).packs)
+        is_own = not self._quantities.is_partners(event, used)
+        inputs = self._quantities.to_give(used) if is_own else []
+        for pack in inputs:  # Check them first, so that a refused event makes nothing.
+            self._trade.counter.check_usable(pack)
+        if new and is_own and isinstance(ilmd.expiry, str):
+            until_s = last_second(ilmd.expiry) if step_of(event) == "repackaging" else 0
+            others.check_sources(until_s)
+            self._check_expiries([*named(event.input_epc_list).packs, *inputs], until_s)
+
+        async def counted() -> list[Done] | None:
+            if not is_own:
+                raise UnprovenError("partner")
+            made = (await self._make_counted(event, new, ilmd) if new else None) or []
+            return made + await self._use_up(inputs, made)
+
+        done = await self._transform(event, ilmd, others, inputs)
+        return await self._then(done, counted) if used or new else done
+
+    def _check_expiries(self, packs: Iterable[Pack], expiry_s: int) -> None:
+        for pack in packs if expiry_s else ():
+            if (ends_s := self._conditions.lot_of(pack).expiry_s) < expiry_s:
+                detail = f"{pack} of {pack.gtin} expires on {show_time_s(ends_s)[:10]}"
+                raise TradeError("product.wrong_expiry", f"{detail}: repackaged, it cannot expire later", "ilmd")
+
+    async def _transform(
+        self, event: TransformationEvent, ilmd: LotFields, others: OtherEvents, counted: Sequence[Pack]
+    ) -> list[Done] | None:
+        """Commission packs with serial numbers, and decommission such inputs. The ``counted`` ones are only checked."""
         found, new = named(event.input_epc_list), named(event.output_epc_list).packs
         is_repackaged = step_of(event) == "repackaging"
 
@@ -296,9 +422,7 @@ class Acts:
                     raise TradeError("product.recalled", f"lot {elements['10']} is recalled", "inputQuantityList")
             for pack in found.packs:
                 self._trade.counter.check_usable(pack)
-                if is_repackaged and (ends_s := self._conditions.lot_of(pack).expiry_s) < expiry_s:
-                    detail = f"pack {pack.serial} of {pack.gtin} expires on {show_time_s(ends_s)[:10]}"
-                    raise TradeError("product.wrong_expiry", f"{detail}: repackaged, it cannot expire later", "ilmd")
+            self._check_expiries([*found.packs, *counted], expiry_s if is_repackaged else 0)
 
         if not new:
             if found.packs and not found.containers:
@@ -427,15 +551,20 @@ class Acts:
             if not all(map(self._trade.book.labelled, found.containers)):
                 raise UnprovenError("partner")
             return None
-        members = (self._origin.member_of(end.destination) for end in event.destination_list)
-        receivers = list(dict.fromkeys(filter(None, members)))
-        wanted: Sequence[str | None] = receivers or (None,)
+        wanted: Sequence[str | None] = self._receivers(event) or (None,)
         if any(self._origin.is_shipped(receiver, *found) for receiver in wanted):
             if await trio.to_thread.run_sync(self._missing, found) != found:
                 detail = "some of these goods were shipped before, and others are still here: name only the others"
                 raise TradeError("product.not_holder", detail, "epcList")
             return None
-        if not receivers:
+        return await self._send(event, found, said)
+
+    def _receivers(self, event: ObjectEvent) -> list[str]:
+        members = (self._origin.member_of(end.destination) for end in event.destination_list)
+        return list(dict.fromkeys(filter(None, members)))
+
+    async def _send(self, event: ObjectEvent, found: Named, said: Condition) -> list[Done]:
+        if not (receivers := self._receivers(event)):
             detail = "no destination is a member's: its GLN begins with the member's company prefix"
             raise TradeError("epcis.incomplete", detail, "destinationList")
         documents = tuple(each.biz_transaction[:128] for each in event.biz_transaction_list)[:DOCUMENTS_MAX]
@@ -512,8 +641,7 @@ class Acts:
 
     async def _take_out(self, event: AggregationEvent, sscc: str, inside: Named) -> list[Done] | None:
         """Take the named goods out of a container. If the event names none, open the container."""
-        if lots_in(event.child_quantity_list):
-            raise TradeError("epcis.incomplete", "name the packs that are taken out, in the childEPCs", "childEPCs")
+        self._refuse_lots(event.child_quantity_list, "childEPCs")
         if self._origin.is_unpacked(event, sscc) or self._origin.is_taken_out(sscc, *inside):
             return None
         if self._origin.is_partners_packing(event, inside.packs, [sscc, *inside.containers]):
@@ -871,7 +999,9 @@ class RemadePacks:
             return
         used = await trio.to_thread.run_sync(self._lots_of, event.input_epc_list)
         used += [(each["01"], each["10"]) for each in lots_in(event.input_quantity_list)]
-        for lot in await trio.to_thread.run_sync(self._lots_of, event.output_epc_list):
+        made = await trio.to_thread.run_sync(self._lots_of, event.output_epc_list)
+        made += [lot for lot in counts_in(event.output_quantity_list) if LOTS.get(self._ledger.state, lot_id(*lot))]
+        for lot in dict.fromkeys(made):
             if self._origin.is_maker(lot[0]):
                 try:
                     for done in await self._trade.lots.derive(lot, self._trade.lots.new_sources(lot, used)):
