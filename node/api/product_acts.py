@@ -257,7 +257,8 @@ class TakeBack(Single, frozen=True, kw_only=True):
         patient = person(self.patient, "patient")
         if trade.implants.remove_by_lot(*self.lot_name(), patient):
             return []
-        return [await trade.counter.take_back(self.pack(lambda *lot: trade.lot_stock.given_to(*lot, patient)[0]))]
+        pack = self.pack(lambda gtin, lot: trade.lot_stock.given_to(gtin, lot, patient)[0])
+        return [await trade.counter.take_back(pack)]
 
 
 class Undo(Packs, frozen=True, kw_only=True):

@@ -140,11 +140,11 @@ class Quantities:
             TradeError: too few loose packs are on their way. Then nothing changes.
         """
         is_arriving = step_of(event) in RECEIVING
-        for _ in range(TOLD_TRIES if is_arriving else 1):  # The sender's node may still be announcing its shipment.
-            shares, missing = self._shares(event, counts, is_arriving=is_arriving)
-            if not missing:
-                break
-            await trio.sleep(TOLD_PAUSE_S)
+        shares, missing = self._shares(event, counts, is_arriving=is_arriving)
+        with trio.move_on_after(TOLD_TRIES * TOLD_PAUSE_S):
+            while missing and is_arriving:  # The sender's node may still be announcing its shipment.
+                await trio.sleep(TOLD_PAUSE_S)
+                shares, missing = self._shares(event, counts, is_arriving=is_arriving)
         for (_, lot), count in missing.items():
             detail = f"{count} of these packs of lot {lot} are not on their way"
             detail += ": their shipment may be answered already, or they are in a container, which needs its SSCC"
