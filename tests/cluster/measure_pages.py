@@ -100,6 +100,7 @@ def first_page(phone: Browser, page: str) -> dict[str, Any]:
 
 
 def sign_in(phone: Browser, network: RunningNetwork) -> None:
+    phone.press("#other-ways summary")
     phone.write("[name=file]", str(network.folder / "wallet" / "pia.key"))
     phone.press("#open button")
     phone.see("#said", "You are signed in")

@@ -52,7 +52,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         hers.see("#parties", f"{tim[-6:]} and Person …{uma[-6:]}")
 
         name_a_new_key(his, olga, new_key)
-        hers.press("nav a", "Activity")
+        hers.press("nav a", "Home")
         hers.see("#new-key", "Somebody wants to replace your key")
         check(hers, NOT_CLOSE)
         hers.press("#new-key a")
@@ -84,7 +84,7 @@ def test_a_physician_opens_the_pages_of_a_patient_for_whom_they_act(network: Run
         his.press("nav a", "Account")
         his.press("a", "For whom I act")
         his.press(f"[data-patient='{vera}'] .act-for")
-        his.see("h1", "Activity")
+        his.see("main[data-page=home]")
         his.see(".emergency", SAID)
         check(his, NOT_CLOSE)
         his.press("nav a", "Records")
@@ -183,11 +183,11 @@ def leave_the_ended_delegation(phone: Browser) -> None:
     phone.see("#acts-ended", "You can no longer act for")
     check(phone, NO_LONGER)
     phone.press("#acts-ended button")
-    phone.see("h1", "Activity")
+    phone.see("main[data-page=home] #week")
     phone.run("history.back()")
     phone.see("#acts-ended")
     phone.press("#acts-ended button")
-    phone.see("h1", "Activity")
+    phone.see("main[data-page=home] #week")
 
 
 def open_a_page_offline(phone: Browser) -> None:
@@ -217,6 +217,7 @@ def register(network: RunningNetwork, name: str, node: str) -> str:
 def sign_in(browser: Browser, page: str, network: RunningNetwork, name: str) -> None:
     browser.resize(*PHONE)
     browser.open(page)
+    browser.press("#other-ways summary")
     browser.write("[name=file]", str(network.folder / "wallet" / f"{name}.key"))
     browser.press("#open button")
     browser.see("main:not([data-page=welcome]) #said")  # The first page says that it opens the key.

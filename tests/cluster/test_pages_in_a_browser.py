@@ -138,6 +138,7 @@ def test_who_has_a_key_file_signs_in_by_a_wrong_clock_and_checks_a_proof(
         phone.resize(*PHONE, is_dark=True)
         phone.set_clock(90 * 60_000)
         phone.open(pages["north"])
+        phone.press("#other-ways summary")
         phone.write("[name=file]", str(network.folder / "wallet" / "olga.key"))
         phone.write("[name=passphrase]", "something else")
         phone.press("#open button")
@@ -147,7 +148,7 @@ def test_who_has_a_key_file_signs_in_by_a_wrong_clock_and_checks_a_proof(
         phone.press("#open button")
         phone.see("#said", "Sie sind angemeldet")
         phone.open(pages["north"])  # The browser has kept the key.
-        phone.see("h1", "Zugriffe")
+        phone.see("#week h2", "Woche")
 
         phone.press("#foot a", "Ist eine Datei echt?")
         phone.write("#proof", str(proof))
@@ -170,7 +171,7 @@ def test_who_has_a_key_file_signs_in_by_a_wrong_clock_and_checks_a_proof(
         phone.press("#sign-out-sure")
         phone.see("#said", "Sie sind abgemeldet")
         phone.open(pages["north"])
-        phone.see("#open")
+        phone.see("#new-here")
         check(phone)
 
 
@@ -309,7 +310,7 @@ def own_code(browser: Browser) -> str:
 
 def sign_in(browser: Browser, page: str, kind: str) -> None:
     browser.open(page)
-    browser.see("h1", "See who has read your health data")
+    browser.see(".welcome", "See who has read your health data")
     check(browser)
     browser.press(f"#try-{kind}")
     browser.see("#said", "You are signed in")

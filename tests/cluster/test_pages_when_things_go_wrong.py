@@ -255,6 +255,7 @@ def test_who_has_replaced_their_key_can_still_sign_out_of_an_old_browser(
 def choose_key(phone: Browser, page: str, network: RunningNetwork, name: str) -> None:
     phone.resize(*PHONE)
     phone.open(page)
+    phone.press("#other-ways summary")
     phone.write("[name=file]", str(network.folder / "wallet" / f"{name}.key"))
     phone.press("#open button")
 

@@ -89,11 +89,10 @@ def test_a_patient_registers_with_a_passkey_and_locks_a_thief_out_at_the_second_
         check(tablet, UNKNOWN_KEY)
 
         phone.open(north)
-        phone.see(".alarm", "does not know this key")
-        open_empty(phone, north)
-        phone.press("#touch")
+        phone.press("#sign-in-again #touch")
         phone.see("#said.wrong", "was replaced")
         assert passkeys(phone, of_phone) == 0
+        open_empty(phone, north)
         phone.press("#lost")
         phone.write("[name=old]", did)
         phone.press("[name=passphrase]")
@@ -169,7 +168,9 @@ def begin_a_new_key_and_lose_power(tablet: Browser) -> None:
     tablet.press("nav a", "Account")
     tablet.press("#to-openers")
     tablet.see("#other-copy", "has confirmed")
-    assert tablet.run("return document.querySelectorAll('#boxes li').length") == 3
+    boxes = tablet.run("return [...document.querySelectorAll('#boxes li')].map((each) => each.innerText)")
+    assert (len(set(boxes)), sum("Last used on" in each for each in boxes)) == (3, 1)
+    assert ", Chrome" in boxes[-1].splitlines()[0], "the passkey that this device has made"
     tablet.press("summary", "Add a passkey")
     tablet.press("summary", "Make a new key")
     check(tablet)
@@ -216,6 +217,7 @@ def test_a_key_file_gets_a_passkey_and_remains_where_passkeys_have_no_secret(
 
         new = phone.add_authenticator()
         phone.open(north)
+        phone.press("#other-ways summary")
         phone.write("#open [name=file]", key_file)
         phone.press("#open button")
         phone.see("#said", "angemeldet")
@@ -231,7 +233,7 @@ def test_a_key_file_gets_a_passkey_and_remains_where_passkeys_have_no_secret(
         phone.press("#add button")
         sheet = sheet_of(phone)
         phone.press("#printed")
-        phone.see("main[data-page=seen]")
+        phone.see("main[data-page=home]")
         lose_the_boxes(network, did)
         phone.open(f"{north}#openers")
         phone.press("#remove-0")
@@ -241,6 +243,7 @@ def test_a_key_file_gets_a_passkey_and_remains_where_passkeys_have_no_secret(
 
         saved = save_and_replace_the_key_file(phone, sheet, tmp_path)
         open_empty(phone, north)
+        phone.press("#other-ways summary")
         phone.write("#open [name=file]", str(saved))
         phone.write("#open [name=passphrase]", PASSPHRASE)
         phone.press("#open button")
@@ -294,9 +297,10 @@ def test_every_page_of_a_patient_is_accessible_on_a_phone(network: RunningNetwor
     with browsing(language) as phone:
         phone.resize(*PHONE)
         phone.open(north)
+        phone.press("#other-ways summary")
         phone.write("#open [name=file]", str(network.folder / "wallet" / f"{name}.key"))
         phone.press("#open button")
-        phone.see("main[data-page=seen]")
+        phone.see("main[data-page=home]")
         for page in re.findall(r"'(.*?)'", offered):
             phone.run("location.hash = arguments[0]", page)
             phone.see(f"main[data-page={page}]:not([aria-busy])")

@@ -109,18 +109,18 @@ def test_whoever_starts_again_while_the_desk_confirms_is_not_signed_in(network: 
         until(lambda: phone.run("return window.isHeld"))
         phone.press("#start-again")
         phone.press("#start-again-sure")
-        phone.see("#open")
+        phone.see("#new-here")
 
         phone.run("release()")
 
         pause(1)
         phone.open(pages["north"])
-        phone.see("#open")
+        phone.see("#new-here")
 
 
 def sign_in_with_the_printed_key(phone: Browser, folder: Path) -> None:
     (key_file,) = folder.glob("caretrace-*.key")
-    phone.press("a", "Print it")
+    phone.press("#to-backup")
     phone.write("[name=file]", str(key_file))
     phone.press("#backup button")
     phone.see("#sheet", "Passphrase of")
@@ -129,6 +129,7 @@ def sign_in_with_the_printed_key(phone: Browser, folder: Path) -> None:
     phone.press("nav a", "Account")
     phone.press("#sign-out")
     phone.press("#sign-out-sure")
+    phone.press("#other-ways summary")
     phone.write("[name=file]", str(folder / "sheet.png"))
     phone.write("#open [name=passphrase]", PASSPHRASE + "r")
     phone.press("#open button")

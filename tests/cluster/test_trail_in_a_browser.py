@@ -30,7 +30,10 @@ def test_a_patient_proves_her_trail_notices_a_hidden_line_and_takes_a_copy_back(
         pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
 
         sign_in(phone, pages["north"], network, "pia")
-        phone.see("#checked", "Complete for this key")
+        phone.see("#checked.passed")
+        phone.press("#all-activity")
+        phone.see("main[data-page=seen]")
+        phone.see("#checked.passed", "Checked")
         phone.see("[data-came=read]", "South Hospital read 1")
         phone.see("[data-came=copied]", "West Hospital got a copy")
         phone.press("#others summary")
@@ -96,6 +99,7 @@ def see_and_prove_the_nurse(phone: Browser, folder: Path) -> None:
     folder.mkdir()
     phone.keep_downloads(folder)
     phone.press("nav a", "Activity")
+    phone.press("#covered.passed summary")
     phone.see("#covered", "match its seals: 2 of 2")
     phone.see("[data-came=ehr]", "Nils Berg used your file")
     phone.press("#lists summary")
@@ -119,11 +123,11 @@ def take_the_copy_back(phone: Browser) -> None:
     phone.press("#take-back-west-sure")
     phone.see("[data-waiting]", "You took back a copy")
     phone.press("nav a", "Activity")
-    assert "Complete" not in phone.see("main", "does not answer")
+    assert "Checked" not in phone.see("main", "does not answer")
     phone.connect(is_connected=True)
     phone.run("location.reload()")
     until(lambda: not phone.outbox())
-    phone.see("#checked", "Complete for this key")
+    phone.see("#checked.passed", "Checked")
     check(phone, OFFLINE)
 
 
@@ -141,8 +145,11 @@ def act_for_her(phone: Browser, network: RunningNetwork, page: str) -> None:
     phone.see("#acts")
     phone.run("location.reload()")
     phone.see("[data-came=read]", "South Hospital read 1")
-    phone.see("#checked", "Complete for this key")
+    phone.see("#checked.passed", "Checked")
     # South fetches north's log with the delegate's pass.
+    phone.see("[data-came=ehr]", "Nils Berg")
+    phone.press("#all-activity")
+    phone.press("#covered.passed summary")
     phone.see("#covered", "match its seals: 2 of 2")
     phone.see("[data-came=ehr]", "Nils Berg")
     phone.press("#others summary")

@@ -177,12 +177,15 @@ def texts(browser: Browser, selector: str) -> list[str]:
 
 
 def see_the_page(phone: Browser, days: list[str]) -> None:
-    phone.see("#checked", "Complete for this key")
+    phone.see("#week h2", "people looked this week")
+    phone.press("#all-activity")
+    phone.see("[data-page=seen] #checked.passed")
+    phone.press("#covered.passed summary")
     # The privacy officer's two looks are lines too, and their hour is not sealed yet.
     assert "name no entry that is missing" in phone.see("#covered", "match its seals: 3 of 5")
     phone.see("main", "looked you up for the hospital's administration")
     assert [name for name in texts(phone, "[data-came] strong") if name in PEOPLE] == PEOPLE
-    assert [each for each in texts(phone, "main h3") if each in days] == days
+    assert [day for each in texts(phone, "main h2") for day in days if each.endswith(day)] == days
     assert "has found that it was an emergency" in phone.see(".emergency", SAID)
     assert "treatment that the hospital has declared" in phone.see("[data-came=read]", WIM)
     phone.see("[data-came=ehr]", f"{NURSE} used your file 2 times")

@@ -1,25 +1,28 @@
 // A patient's trail from protocol version 3 on: the lines come from its proof, and the page says what was checked.
-import { get, getAccesses, HISTORY_MISSING } from '../js/node.js';
+import { get, getAccesses, HISTORY_MISSING, nowS } from '../js/node.js';
 import { casesOf, fetchOlder, fetchTrail, fileOf, isFromStart, isOld, linesOf, misstated } from '../js/trail.js';
-import { hasWords, listed, loadMoreWords, number, time, words } from '../words/words.js';
+import { hasWords, listed, loadMoreWords, locale, number, time, words } from '../words/words.js';
+import { checkLine } from './activity/folds.js';
+import { blockLink } from './activity/notices.js';
+import { dayOf } from './activity/visits.js';
 import { ACTIONS_SEEN, counted, isSeen, together } from './names.js';
-import { doing, h, icon, rows, save, say, summary } from './view.js';
+import { html, omitted } from './template.js';
+import { doing, h, icon, present, rows, save, say, summary } from './view.js';
 
 const PROBLEMS = { 'receipt.invalid': 'check.invalid', 'receipt.epoch_unknown': 'check.invalid', 'trail.old': 'check.old' };
 const IDLE_BLOCK_S_MAX = 540;
 
 const iso = (timeMs) => new Date(timeMs).toISOString();
-const sinceMs = ({ outcomes, head }) => outcomes[0]?.timeMs ?? head.timeMs + 1;
+export const sinceMs = ({ outcomes, head }) => outcomes[0]?.timeMs ?? head.timeMs + 1;
 const alarm = (id, title, ...content) => h('section', { class: 'card alarm tight', id },
   h('p', { class: 'kind' }, icon('alert'), title), content.filter(Boolean).map((each) => h('p', {}, each)));
 
-/** Return the newest part of the patient's trail as `list`, or a `warning` that says why it is not proved. */
-export async function check(here, status) {
+/** Return the newest part of the patient's `trail`, verified, or a `warning` that says why it is not proved. */
+export async function newestTrail(here) {
   const { me, names, patient } = here;
   const network = await here.verify();
-  let trail;
   try {
-    trail = await fetchTrail(me, network, patient);
+    return { trail: await fetchTrail(me, network, patient) };
   } catch (error) {
     if (error.code === 'node.unreachable' || !error.code) throw error;
     const why = words(PROBLEMS[error.code] ?? 'check.missing', { hospital: names.hospital(here.hospitals.member) });
@@ -27,6 +30,12 @@ export async function check(here, status) {
     const isQuiet = error.code === 'trail.old' && network.parameters.idle_block_s > IDLE_BLOCK_S_MAX;
     return { warning: alarm('not-proved', words('check.failed'), why, words(isQuiet ? 'check.quiet' : 'check.elsewhere')) };
   }
+}
+
+/** The same as a `list` of lines. */
+export async function check(here, status) {
+  const { trail, warning } = await newestTrail(here);
+  if (warning) return { warning };
   const list = new CheckedList(here, status);
   await list.take(trail);
   return { list };
@@ -92,40 +101,26 @@ class CheckedList {
     await this.take(await fetchOlder(this.#here.me, this.#trail));
   }
 
-  /** The emergencies: the hospital's list, with everything that the proof says instead. */
   cases(listedCases) {
-    const theirs = new Map(listedCases.map((each) => [each.case, each]));
-    const opened = casesOf(this.#proved).filter(({ patient }) => patient === this.#here.patient);
-    const isOutside = ({ time: moment }) => Date.parse(moment) <= sinceMs(this.#trail) || Date.parse(moment) > this.#trail.head.timeMs;
-    const all = new Map(listedCases.filter(isOutside).map((each) => [each.case, each]));
-    for (const each of opened) all.set(each.case, { ...each, reviewers: theirs.get(each.case)?.reviewers ?? [], reviewer: null });
-    for (const { case: id, actor, said } of this.#proved.filter(({ action }) => action === 'review')) {
-      if (all.has(id)) all.set(id, { ...all.get(id), reviewer: actor, status: said.verdict });
-    }
-    return [...all.values()];
+    return provedCases(this.#trail, this.#proved, listedCases);
   }
 
   /** What was checked, and what was found. */
-  note() {
+  note(isOpen) {
     const { names, hospitals } = this.#here;
     const trail = this.#trail;
-    const hospital = names.hospital(hospitals.member);
-    const details = summary(words('check.what'), h('div', { class: 'stack' },
-      h('p', {}, words('check.how', { hospitals: names.hospitals(trail.head.signedBy) })),
-      h('p', {}, words('check.limits', { hospital })),
-      h('p', { class: 'row' }, h('button', { id: 'save-trail', onclick: doing(() => this.#save()) }, words('check.save')))));
-    const actors = [...new Set(this.misstated.map(({ actor }) => names.person(actor).name))];
-    const wrong = actors.length > 0 && alarm('misstated', words('check.misstated'),
-      words('check.leftOut', { hospital, count: this.misstated.length, who: listed(actors) }), words('check.report'));
-    // Attack: a hospital shows an old head together with an old time of day. A wrong clock here looks the same.
-    if (isOld(trail, Date.now())) {
-      const clock = words('check.clock', { time: time(trail.head.timeMs), now: time(Date.now()) });
-      return [wrong, alarm('other-clock', words('check.unsure'), clock), details];
-    }
-    return [wrong, h('section', { class: 'card tight', id: 'checked' },
-      h('p', { class: 'kind' }, icon('check'), words(this.#hasLinks || !isFromStart(trail) ? 'check.partly' : 'check.complete')),
-      h('p', {}, extent(trail)), this.#hasLinks && h('p', {}, words('check.linked')),
-      !isFromStart(trail) && this.#status.history_from > 0 && h('p', {}, words('seen.newer')), details)];
+    const keep = html`<p class="no-print"><button id="save-trail" @click=${doing(() => this.#save())}>${words('check.save')}</button></p>`;
+    const [wrong, clock] = [misstatedCard(this.#here, this.misstated) || omitted, clockWarning(trail)];
+    if (clock) return html`${wrong}${clock}${keep}`;
+    // The page shows only the days that the loaded part of a long trail covers.
+    const isWhole = !this.#hasLinks && (this.hasOlder || isFromStart(trail));
+    return html`${wrong}${checkLine({ id: 'checked', title: checkedTitle(trail, isWhole), hasPassed: isWhole, isOpen }, html`
+      <p>${extent(trail)}</p>
+      ${this.#hasLinks ? html`<p>${words('check.linked')}</p>` : omitted}
+      ${!isFromStart(trail) && this.#status.history_from > 0 ? html`<p>${words('seen.newer')}</p>` : omitted}
+      <p>${words('check.how', { hospitals: names.hospitals(trail.head.signedBy) })}</p>
+      <p>${words('check.limits', { hospital: names.hospital(hospitals.member) })}</p>
+      ${keep}`)}`;
   }
 
   async #save() {
@@ -141,7 +136,8 @@ class CheckedList {
 
   /** The lines that are about something else than seeing data. Those that this page cannot describe are not folded. */
   async others(isUnfolded) {
-    const { names, patient } = this.#here;
+    const here = this.#here;
+    const { names, patient } = here;
     const others = this.#proved.filter((line) => line.action !== 'unknown' && (!isSeen(line) || line.patient !== patient));
     const unknown = this.#proved.filter(({ action }) => action === 'unknown');
     const place = h('div', {});
@@ -149,7 +145,7 @@ class CheckedList {
     async function fill() {
       if (place.childElementCount) return;
       await Promise.all([loadMoreWords(), names.look(others.map(({ actor }) => actor).filter((actor) => actor.startsWith('did:')))]);
-      place.replaceChildren(history(names, patient, others));
+      place.replaceChildren(history(names, patient, others, (line) => blockLink(here, line)));
     }
     folded.addEventListener('toggle', doing(fill));
     if (isUnfolded) {
@@ -157,13 +153,51 @@ class CheckedList {
       folded.setAttribute('open', '');
     }
     const kinds = listed([...new Set(unknown.map(({ kind }) => kind))]);
-    return [
+    return present([
       unknown.length > 0 && h('p', { class: 'card part', id: 'unknown' },
         words('check.unknown', { count: unknown.length, kinds, time: time(unknown.at(-1).time) })),
       others.length > 0 && h('div', { class: 'part', id: 'others' }, folded),
-    ];
+    ]);
   }
 }
+
+/** The emergencies: the hospital's list, with everything that the `proved` lines of a trail say instead. */
+export function provedCases(trail, proved, listedCases) {
+  const theirs = new Map(listedCases.map((each) => [each.case, each]));
+  const opened = casesOf(proved).filter(({ patient }) => patient === trail.patient);
+  const isOutside = ({ time: moment }) => Date.parse(moment) <= sinceMs(trail) || Date.parse(moment) > trail.head.timeMs;
+  const all = new Map(listedCases.filter(isOutside).map((each) => [each.case, each]));
+  for (const each of opened) all.set(each.case, { ...each, reviewers: theirs.get(each.case)?.reviewers ?? [], reviewer: null });
+  for (const { case: id, actor, said } of proved.filter(({ action }) => action === 'review')) {
+    if (all.has(id)) all.set(id, { ...all.get(id), reviewer: actor, status: said.verdict });
+  }
+  return [...all.values()];
+}
+
+/** "Checked today, 14:19", with the time up to which the trail is proved. */
+export function checkedTitle({ head: { timeMs } }, isWhole) {
+  const clock = new Intl.DateTimeFormat(locale(), { timeStyle: 'short' }).format(timeMs);
+  const when = dayOf(timeMs) === dayOf(nowS() * 1000) ? words('check.today', { clock }) : time(timeMs);
+  return words(isWhole ? 'check.complete' : 'check.partly', { when });
+}
+
+/** A box for the proved lines that the hospital's own list leaves out or changes; false if there are none. */
+export function misstatedCard({ names, hospitals }, lines) {
+  const who = listed([...new Set(lines.map(({ actor }) => names.person(actor).name))]);
+  return lines.length > 0 && alarm('misstated', words('check.misstated'),
+    words('check.leftOut', { hospital: names.hospital(hospitals.member), count: lines.length, who }), words('check.report'));
+}
+
+/** Attack: a hospital shows an old head together with an old time of day. A wrong clock here looks the same. */
+export const clockWarning = (trail) => isOld(trail, Date.now())
+  && alarm('other-clock', words('check.unsure'), words('check.clock', { time: time(trail.head.timeMs), now: time(Date.now()) }));
+
+/** Says that a list is only the hospital's word. */
+export const unprovedLine = ({ names, hospitals }, status, isOpen = false) => html`
+  ${checkLine({ id: 'unproved', title: words('check.none'), hasPassed: false, isOpen }, html`
+    <p>${words('seen.unproved', { hospital: names.hospital(hospitals.member), time: time(status.time_ms) })}</p>
+    ${status.protocol.version < 3 ? html`<p>${words('seen.olderRules')}</p>` : omitted}`)}
+  ${status.history_from > 0 ? html`<p class="soft">${words('seen.newer')}</p>` : omitted}`;
 
 /** Say for which time a verified trail shows that nothing is missing. */
 export function extent(trail) {
@@ -176,15 +210,15 @@ export function extent(trail) {
 
 const otherHospital = ({ said }) => said.other_member;
 
-/** Lines of any kind, the newest first. The words of all pages must be loaded. */
-export function history(names, patient, lines) {
+/** Lines of any kind, the newest first. The words of all pages must be loaded. `link` returns what follows a line's time. */
+export function history(names, patient, lines, link = () => null) {
   // One row counts records; everything else has a row each time.
   const groups = together(lines, (line) =>
     [line.actor, line.action, line.state, line.patient, line.emergency, otherHospital(line), line.record ? '' : line.transaction + line.kind]);
-  return rows(groups.reverse(), (same) => row(names, patient, same));
+  return rows(groups.reverse(), (same) => row(names, patient, same, link));
 }
 
-function row(names, patient, same) {
+function row(names, patient, same, link) {
   const [line] = same;
   const { action, state, actor, kind, code } = line;
   const key = state === 'denied' || state === 'permitted' ? `${action}.${state}` : action;
@@ -193,5 +227,5 @@ function row(names, patient, same) {
   const about = [action !== 'unknown' && names.person(actor).name, action === 'read' && line.emergency && words('seen.inEmergency'),
     line.patient !== patient && words('act.forOther')];
   return h('li', {}, h('span', {}, title, h('br'), h('span', { class: 'soft' }, about.filter(Boolean).join(' · '))),
-    h('span', { class: 'soft' }, time(line.time)));
+    h('span', { class: 'soft' }, time(line.time), ' ', html`${link(line)}`));
 }

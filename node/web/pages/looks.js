@@ -1,6 +1,8 @@
-// The lines that the node lists for "Who saw my data", which hospitals' own logs they cover, and the check of these logs.
+// The lines that the node lists for Activity, which hospitals' own logs they cover, and the check of these logs.
 import { fetchLooks, whose, withMarks } from '../js/looks.js';
 import { day, hasWords, number, time, words } from '../words/words.js';
+import { checkLine } from './activity/folds.js';
+import { html, omitted } from './template.js';
 import { doing, h, icon, save, say } from './view.js';
 
 const logOf = ({ member, log }) => `${member} ${log}`;
@@ -61,35 +63,44 @@ export class Looks {
   }
 
   /** Which hospitals' own systems the list covers, and what was checked. `check` is what its button does. */
-  note(check) {
+  note(check, isOpen) {
     const { names } = this.#here;
-    if (this.isWithheld) return [h('p', { class: 'card', id: 'withheld' }, words('seen.withheld'))];
     const logs = [...this.#logs.values()];
-    const isListed = (member) => logs.some((each) => each.member === member && each.state === 'listed');
-    const shown = logs.filter((each) => each.state !== 'no-number' || each.logs.length || !isListed(each.member));
-    const isChecked = logs.every((each) => this.#results(each).every((result) => result?.lines));
-    return [
-      forgedCard(names, this.#checked),
-      h('section', { class: 'card tight', id: 'covered' }, h('p', { class: 'kind' }, words('logs.title')),
-        shown.map((each) => h('p', { 'data-log': each.state }, this.#sentences(each).filter(Boolean).join(' '))),
-        h('p', { class: 'soft' }, words('logs.others')),
-        this.isCheckable && !isChecked && h('p', { class: 'row' }, h('button', { id: 'check-logs', onclick: doing(check) }, words('logs.check')))),
-    ];
+    const results = logs.flatMap((each) => this.#results(each));
+    const isChecked = results.every((result) => result?.lines);
+    const button = html`<p><button id="check-logs" @click=${doing(check)}>${words('logs.check')}</button></p>`;
+    return html`${forgedCard(names, this.#checked) || omitted}${coverageOf(names, { logs, withheld: this.isWithheld }, {
+      isOpen, state: results.some((result) => result?.error) ? 'failed' : !this.isCheckable ? '' : isChecked ? 'checked' : 'unchecked',
+      more: (about) => (!about.logs.length ? [] : this.#status.protocol.version < 3 ? [words('logs.olderRules')] : findings(this.#results(about))),
+      end: this.isCheckable && !isChecked ? button : omitted,
+    })}`;
   }
 
   #results({ member, logs }) {
     return logs.map((log) => this.#checked.get(logOf({ member, log })));
   }
+}
 
-  #sentences(about) {
-    const { state, names: told, reason } = about;
-    const places = { hospital: this.#here.names.hospital(about.member), since: day(about.since), until: time(about.until) };
-    const isWithheld = state === 'listed' && told !== 'name';
-    return [
-      words(`covered.${state}`, places), ...missingDays(about.sources), isWithheld && words(`withheld.${told}`), isWithheld && reason && words('logs.reason', { reason }),
-      ...!about.logs.length ? [] : this.#status.protocol.version < 3 ? [words('logs.olderRules')] : findings(this.#results(about)),
-    ];
+/**
+ * One line that says which hospitals' own systems a list covers, and unfolds. `state` is that of the check of their seals,
+ * `more` returns further sentences about a log, and `end` follows them.
+ */
+export function coverageOf(names, { logs, withheld }, { isOpen = false, state = '', more = (_about) => [], end = omitted } = {}) {
+  if (withheld) return html`<p class="card" id="withheld">${words('seen.withheld')}</p>`;
+  const membersIn = (wanted) => [...new Set(logs.filter((each) => each.state === wanted).map(({ member }) => member))];
+  const [covered, silent] = [membersIn('listed'), membersIn('no-answer')];
+  const shown = logs.filter((each) => each.state !== 'no-number' || each.logs.length || !covered.includes(each.member));
+  const total = new Set(logs.map(({ member }) => member)).size;
+  const title = silent.length ? words('logs.silent', { hospitals: names.hospitals(silent) })
+    : words(`logs.title.${covered.length ? state || 'listed' : 'none'}`, { listed: covered.length, count: total });
+  function sentences(about) {
+    const places = { hospital: names.hospital(about.member), since: day(about.since), until: time(about.until) };
+    const lacksNames = about.state === 'listed' && about.names !== 'name';
+    return [words(`covered.${about.state}`, places), ...missingDays(about.sources), lacksNames && words(`withheld.${about.names}`),
+      lacksNames && about.reason && words('logs.reason', { reason: about.reason }), ...more(about)].filter(Boolean).join(' ');
   }
+  return checkLine({ id: 'covered', title, hasPassed: state === 'checked' && covered.length > 0 && !silent.length, isOpen }, html`
+    ${shown.map((each) => html`<p data-log=${each.state}>${sentences(each)}</p>`)}<p class="soft">${words('logs.others')}</p>${end}`);
 }
 
 /**

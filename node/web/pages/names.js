@@ -136,6 +136,10 @@ export class Names {
   patientName(did) {
     return this.#patients.get(did)?.name ?? null;
   }
+  /** Only the name of a patient whom `lookPatients` has found. */
+  nameOfPatient(did) {
+    return this.#patients.get(did)?.name;
+  }
   hasPatient(did) {
     return this.#patients.has(did);
   }
@@ -186,7 +190,7 @@ export const hasRead = ({ state }) => state === 'served' || state === 'received'
 /** Other ways to see something of a patient than to read a record: the list of records, a copy to keep, and a declared treatment. */
 export const ACTIONS_SEEN = ['list-records', 'hold-record', 'declare-treatment', 'end-treatment', 'export-for-study'];
 const ABOUT_SEEING = new Set(['read', 'emergency', 'review', 'refused-often', ...ACTIONS_SEEN]);
-/** Whether a line belongs on the page "Who saw my data". */
+/** Whether a line belongs on the page Activity. */
 export const isSeen = ({ action, repeats }) => ABOUT_SEEING.has(action) || Boolean(repeats);
 
 /** Lines that say the same, in lists: those of one minute, and with one `more`. */

@@ -8,7 +8,7 @@ import { updatePerson } from '../js/keyring.js';
 import { hasPasskeys, keyFileOf, newPerson, newSecrets, secretsOfKeyFile } from '../js/keys.js';
 import { askPasskey, makePasskey } from '../js/passkeys.js';
 import { isInForce, rotate } from '../js/rotation.js';
-import { day, words, wordsWith } from '../words/words.js';
+import { day, time, words, wordsWith } from '../words/words.js';
 import { codeField, codeImage, endOfCode, textIn } from './codes.js';
 import { warningWithoutHelpers } from './recovery.js';
 import { arePassphrasesEqual, keepFile, nameField, passphraseFields } from './register.js';
@@ -62,16 +62,22 @@ function listOf(here, kept) {
   });
   const other = kept.other_copy;
   return h('section', { class: 'card stack' },
-    h('ul', { class: 'lines', id: 'boxes' }, openers.map(({ kind, place, site, made_s: madeS }, number) => h('li', { 'data-kind': kind },
-      h('span', {}, words(kind === 'sheet' ? 'openers.sheet' : 'openers.passkey', { site, number: numberOf(place) }), h('br'),
-        h('span', { class: 'soft' }, day(madeS * 1000))),
-      sure(`remove-${number}`, words('openers.remove'), words(openers.length > 1 ? 'openers.removeSure' : 'openers.removeLast'), remove(place))))),
+    h('ul', { class: 'lines', id: 'boxes' }, openers.map((box, number) => h('li', { 'data-kind': box.kind }, described(box),
+      sure(`remove-${number}`, words('openers.remove'), words(openers.length > 1 ? 'openers.removeSure' : 'openers.removeLast'), remove(box.place))))),
     h('p', { id: 'other-copy' }, !other ? words('openers.noCopy')
       : words(other.confirmed ? 'openers.copied' : 'openers.notCopied', { hospital: names.hospital(other.member) })),
     h('p', { class: 'soft' }, words('openers.removeHint')));
 }
 
-/** Four digits by which a patient tells their sheets apart. */
+/** What tells an opener from the others. Only this hospital's node knows the devices, and the sign-ins on its own pages. */
+function described({ kind, place, site, made_s: madeS, made_on: madeOn, used_s: usedS, used_on: usedOn }) {
+  const title = words(kind === 'sheet' ? 'openers.sheet' : madeOn ? 'openers.passkeyOn' : 'openers.passkey', { device: madeOn, number: numberOf(place) });
+  const use = site && site !== location.hostname ? words('openers.elsewhere', { site })
+    : words(!usedS ? 'openers.unused' : usedOn ? 'openers.usedOn' : 'openers.used', { time: time(usedS * 1000), device: usedOn });
+  return h('div', {}, h('p', {}, h('strong', {}, title)), h('p', { class: 'soft' }, words('openers.made', { time: time(madeS * 1000) })), h('p', { class: 'soft' }, use));
+}
+
+/** Four digits by which a patient tells their openers apart. */
 const numberOf = (place) => String(parseInt(place.slice(0, 6), 16) % 10000).padStart(4, '0');
 
 async function printing(here, { other_copy: other }) {
@@ -80,7 +86,7 @@ async function printing(here, { other_copy: other }) {
   if (isCovered) return covered(here);
   const done = doing(async () => {
     await note(here, { sheet: null, hasReplaced: false });
-    await here.go('seen');
+    await here.go('home');
   });
   const strong = (text) => h('strong', {}, text);
   const own = { hospital: names.hospital(hospitals.member), address: strong(location.origin) };

@@ -25,6 +25,9 @@ Object.assign(window.Element.prototype, {
   },
 });
 
+/** An element's text on one line, without the indentation of its template. */
+Object.defineProperty(window.Element.prototype, 'wording', { get() { return this.textContent.replace(/\s*\n\s*/g, ' ').trim(); } });
+
 /** All that a page shows, as one element. */
 export function drawn(content) {
   const page = document.createElement('main');

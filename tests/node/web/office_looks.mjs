@@ -5,7 +5,7 @@ import { drawn } from './document.mjs';
 
 globalThis.location = { origin: 'http://localhost' };
 const load = (name) => import(new URL(`../../../node/web/${name}`, import.meta.url));
-const [{ Names }, { show }, { loadWords }] = await Promise.all(['pages/names.js', 'pages/seen.js', 'words/words.js'].map(load));
+const [{ Names }, { show }, { loadWords, loadWordsOf }] = await Promise.all(['pages/names.js', 'pages/seen.js', 'words/words.js'].map(load));
 const listed = JSON.parse(readFileSync(0, 'utf8'));
 const answers = { '/v1/looks': listed, '/v1/status': { protocol: { version: 2 }, time_ms: 0 }, '/v1/cases': { cases: [] } };
 globalThis.fetch = async (address) => {
@@ -15,9 +15,10 @@ globalThis.fetch = async (address) => {
 
 for (const [language, expected] of [['en', /Eva Lang looked you up.*desk.*name and number/], ['de', /Eva Lang hat für.*Empfang.*Name und Nummer/]]) {
   await loadWords(language);
+  await loadWordsOf('home');
   const me = { kind: 'staff', did: 'did:key:delegate' };
   const page = drawn(await show({ me, names: new Names(me, []), hospitals: { member: 'south' }, patient: listed.patients[0], offers: () => false }));
   const card = page.all('article').find(({ dataset }) => dataset.came === 'office');
   await card.all('details')[0].happens('toggle');
-  assert.match(card.textContent, expected);
+  assert.match(card.wording, expected);
 }

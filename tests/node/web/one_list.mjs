@@ -5,13 +5,14 @@ import { drawn } from './document.mjs';
 
 globalThis.location = { origin: 'http://localhost' };
 const load = (name) => import(new URL(`../../../node/web/${name}`, import.meta.url));
-const [{ text, unhex }, { readGenesis }, { verifyLine }, { Names }, { show }, { loadWords }] = await Promise.all(
+const [{ text, unhex }, { readGenesis }, { verifyLine }, { Names }, { show }, { loadWords, loadWordsOf }] = await Promise.all(
   ['js/bytes.js', 'js/receipt.js', 'js/log_proofs.js', 'pages/names.js', 'pages/seen.js', 'words/words.js'].map(load));
 await loadWords('en');
+await loadWordsOf('home');
 const { answers, genesis, rows, forged } = JSON.parse(readFileSync(0, 'utf8'));
 const network = await readGenesis(genesis);
 const [patient] = JSON.parse(text(unhex(answers['/v1/looks']))).patients;
-const byId = (page, id) => ['section', 'button', 'div'].flatMap((tag) => page.all(tag)).find((each) => each.getAttribute('id') === id);
+const byId = (page, id) => page.all(`[id=${id}]`)[0];
 
 /** Draw the page and check the logs. `change` edits the node's answers. The trail has no proof here. */
 async function checkedPage(change = (answer) => answer) {
@@ -34,21 +35,21 @@ const cards = page.all('article').filter(({ dataset }) => ['ehr', 'inList'].incl
 const shown = [];
 for (const card of cards) {
   await card.all('details')[0].happens('toggle');
-  shown.push([card.all('strong')[0].textContent, card.all('li').length]);
+  shown.push([card.all('strong')[0].wording, card.all('li').length]);
 }
 assert.deepEqual(shown, rows.map(([, name, count]) => [name, count]));
-assert.match(byId(page, 'covered').textContent, /North Hospital: listed here.*5 of 6.*name no entry that is missing.*South Hospital.*2 of 2/);
+assert.match(byId(page, 'covered').wording, /North Hospital: listed here.*5 of 6.*name no entry that is missing.*South Hospital.*2 of 2/);
 assert.equal(byId(page, 'forged'), undefined);
 
 // The proofs are changed, or the list has a line that they lack.
 for (const where of ['/v1/looks/seals', '/v1/looks']) {
   const change = (answer, path) => (path === where ? answer.replace('"print"', '"read"').replace('"seal":null', '"seal":0') : answer);
-  assert.match(byId(await checkedPage(change), 'forged').textContent, /The log of North Hospital is not as it was sealed/);
+  assert.match(byId(await checkedPage(change), 'forged').wording, /The log of North Hospital is not as it was sealed/);
 }
 // A line that only the list hides comes back from the proof.
 const hide = (answer, path) => (path !== '/v1/looks' ? answer
   : JSON.stringify({ ...JSON.parse(answer), looks: JSON.parse(answer).looks.filter((line) => line.actor_name !== 'Sam South') }));
-assert.match((await checkedPage(hide)).textContent, /Sam South used your file/);
+assert.match((await checkedPage(hide)).wording, /Sam South used your file/);
 
 const line = await verifyLine(unhex(answers['/v1/looks/proof']), network);
 assert.deepEqual([line.actor_name, line.member, line.number], ['Sam South', 'south', 'urn:south|5']);

@@ -6,10 +6,11 @@ import { drawn } from './document.mjs';
 globalThis.location = { origin: 'http://localhost' };
 const web = new URL('../../../node/web/', import.meta.url);
 const load = (name) => import(new URL(name, web));
-const { loadMoreWords, loadWords } = await load('words/words.js');
+const { loadMoreWords, loadWords, loadWordsOf } = await load('words/words.js');
 const { Names } = await load('pages/names.js');
 await loadWords('en');
 await loadMoreWords();
+await loadWordsOf('home');
 
 const [PIA, BEN] = ['did:key:pia', 'did:key:ben'];
 const NORTH = { member: 'north', name: 'North Hospital' };
@@ -140,7 +141,7 @@ test('a patient can stop those who may read now, and sees since when others may 
     const consents = more ? [{ consent: 'c-1', kind: 'consent', status: 'active', provision: PROVISION, ...more }] : [];
     const answers = { ...own, '/v1/status': status, '/v1/consents': { consents }, ...listing({ ...LINE, ...line }) };
     const [card] = (await page('seen', answers)).all('article');
-    return [card.all('.stop').length, card.all('.allow').length, card.textContent];
+    return [card.all('.stop').length, card.all('.allow').length, card.wording];
   };
   const revoked = { status: 'revoked', ended: '2026-05-03T10:00:00Z' };
   const refused = { state: 'denied', code: 'consent.denied' };
@@ -166,13 +167,28 @@ test('a patient can stop those who may read now, and sees since when others may 
   assert.doesNotMatch(erased, /You had not allowed it/);
 });
 
+const home = (answers) => page('home', {
+  ...nobody, ...own, '/v1/status': status, '/v1/records': { records: [] },
+  '/v1/looks/summary': { groups: [], complete: true, patients: [PIA], logs: [] }, ...answers,
+});
+
 test('a patient sees on the first page that somebody wants to replace their key', async () => {
-  const answers = { ...own, '/v1/status': status, ...listing() };
-  const alarms = async (recovery) => (await page('seen', { ...answers, [`/v1/people/${PIA}`]: { delegates: [], recovery } })).all('.alarm');
+  const alarms = async (recovery) => (await home({ [`/v1/people/${PIA}`]: { delegates: [], recovery } })).all('.alarm');
   const [alarm] = await alarms({ parties: [BEN], under_way: [{ started_by: BEN }] });
   assert.match(alarm.textContent, /Somebody wants to replace your key/);
-  assert.equal(alarm.all('.button')[0].getAttribute('href'), '#recovery');
+  assert.equal(alarm.all('a')[0].getAttribute('href'), '#recovery');
   assert.deepEqual(await alarms({ parties: [BEN], under_way: [] }), []);
+});
+
+test('the first page names who has access, and what was added this week', async () => {
+  const made = (provision, more) => ({ kind: 'consent', status: 'active', provision: { ...NONE, effect: 'permit', ...provision }, ...more });
+  const consents = [made({ practitioners: [BEN] }), made({ roles: ['south/nurse'] }), made({ members: ['east'] }, { status: 'revoked' }),
+    made({ members: ['west'], actions: ['share'] })];
+  const records = [0, 1, 9].map((days) => ({ record: `r-${days}`, category: 'laboratory', time: new Date(Date.now() - days * 86_400_000).toISOString() }));
+  const drawing = await home({ '/v1/consents': { consents }, '/v1/records': { records }, [`/v1/people/${BEN}`]: { name: 'Dr Ben Osei' } });
+  assert.deepEqual(drawing.all('.chips li').map(({ textContent }) => textContent), ['Dr Ben Osei', 'Staff of South Hospital']);
+  assert.match(drawing.textContent, /Added to your records: 2 laboratory results\./);
+  assert.match((await home({})).wording, /No record was added.*You have let nobody read/);
 });
 
 test('a patient sees from which time on a new key can replace theirs, not only the day', async () => {
@@ -195,33 +211,42 @@ test('what has ended says who could read, until when, and who ended it', async (
   assert.match(byTime, /It ended by itself/);
 });
 
-test('what somebody did on one day is one card that unfolds, and older pages add cards', async () => {
-  const [newer, older] = [['2026-05-03T12:10:00Z', '2026-05-03T12:00:00Z'], ['2026-05-01T12:00:00Z']]
-    .map((times) => listing(...times.map((time) => ({ ...LINE, time })))['/v1/looks']);
-  const looks = (query) => (query.has('before') ? older : { ...newer, next: Date.parse('2026-05-03T12:00:00Z') });
+test('what somebody did on one day is one card that unfolds, and a day is shown only when all of it is loaded', async () => {
+  const times = ['2026-05-03T12:10:00Z', '2026-05-03T12:00:00Z', '2026-05-01T12:10:00Z', '2026-05-01T12:00:00Z'];
+  const looks = (query) => {
+    const [time, older] = times.filter((each) => !query.has('before') || Date.parse(each) < query.get('before'));
+    return { ...listing({ ...LINE, time })['/v1/looks'], next: older ? Date.parse(time) : null };
+  };
   const drawing = await page('seen', { ...own, '/v1/status': status, '/v1/looks': looks });
-  const [each] = drawing.all('details');
+  const [each] = drawing.all('article details');
   assert.deepEqual([drawing.all('article').length, each.all('li').length], [1, 0]);
   await each.happens('toggle');
   assert.equal(each.all('li').length, 2);
-  await drawing.all('button').find(({ id }) => id === 'older').happens('click');
-  assert.deepEqual(drawing.all('h3').map(({ textContent }) => textContent), ['3 May 2026', '1 May 2026']);
+  await drawing.all('[id=older]')[0].happens('click');
+  assert.deepEqual(drawing.all('h2').map(({ textContent }) => textContent), ['3 May 2026', '1 May 2026']);
 });
 
-test('what was read by one call is proven by one receipt, however many records it was', async () => {
-  const lines = Array.from({ length: 64 }, (_, i) => ({ ...LINE, record: `r-${i}`, transaction: 'ab' }));
-  let fetched = 0;
-  const receipt = () => { fetched += 1; return {}; };
-  const answers = { ...own, '/v1/status': status, ...listing(...lines), '/v1/transactions/ab/receipt': receipt };
-  const [each] = (await page('seen', answers, { verify: async () => ({ sets: [] }) })).all('details');
+test('what was read by one call is one line with its block and its receipt, however many records it was', async () => {
+  const lines = Array.from({ length: 64 }, (_, i) => ({ ...LINE, record: `r-${i}`, transaction: 'ab', height: 7 }));
+  const [each] = (await page('seen', { ...own, '/v1/status': status, ...listing(...lines) })).all('article details');
   await each.happens('toggle');
-  await each.all('.plain')[0].happens('click');
-  assert.equal(fetched, 1);
+  assert.deepEqual(each.all('li a').map((link) => link.getAttribute('href')), ['#block/7', '#receipt/ab']);
+});
+
+test('a patient finds people by their hospital and their name', async () => {
+  const lines = ['Ann', 'Bob', 'Cem', 'Dia'].map((name, i) => ({ ...LINE, actor: `did:key:${name}`, actor_name: name, member: i % 2 ? 'south' : 'north' }));
+  const drawing = await page('seen', { ...own, '/v1/status': status, ...listing(...lines) });
+  function found(selector, happening, value) {
+    Object.assign(drawing.all(selector)[0], { value }).happens(happening);
+    return drawing.all('article strong').map(({ textContent }) => textContent);
+  }
+  assert.deepEqual([found('select', 'change', 'south'), found('input', 'input', 'dia'), found('input', 'input', 'ann')], [['Bob', 'Dia'], ['Dia'], []]);
+  assert.match(drawing.textContent, /Nobody in this list matches/);
 });
 
 test('where a hospital has given up old blocks, a patient sees the newer part and is told so', async () => {
   const answers = { ...own, '/v1/status': { ...status, history_from: 900 }, ...listing(LINE) };
-  assert.match((await page('seen', answers)).textContent, /only the newer part.*Dr Ben Osei read 1 laboratory result/);
+  assert.match((await page('seen', answers)).wording, /only the newer part.*Dr Ben Osei read 1 laboratory result/);
 });
 
 test('records are disclosed to those who got them, each time, and not to those who only might have', async () => {
@@ -390,8 +415,8 @@ test('a record that a hospital added again after its erasure is shown as a warni
 
 test('a patient sees who has looked at the list of their records, also before protocol version 3', async () => {
   const looked = { ...LINE, action: 'list-records', state: 'done', record: null, category: null };
-  const { textContent } = await page('seen', { ...own, '/v1/status': status, ...listing(looked) });
-  assert.match(textContent, /cannot prove that nothing is missing.*Dr Ben Osei looked at the list of your records/);
+  const { wording } = await page('seen', { ...own, '/v1/status': status, ...listing(looked) });
+  assert.match(wording, /cannot prove that nothing is missing.*Dr Ben Osei looked at the list of your records/);
 });
 
 test('a patient sees who keeps copies, and can take back those that are not taken back yet', async () => {

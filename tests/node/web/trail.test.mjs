@@ -15,10 +15,12 @@ const { pack, unpack } = await load('js/msgpack.js');
 const { getOpen } = await load('js/node.js');
 const { readGenesis, verifyState } = await load('js/receipt.js');
 const { DETAILS, EVENTS, fileOf, KINDS, linesOf, verifyTrail, withOlder } = await load('js/trail.js');
-const { hasWords, loadWords } = await load('words/words.js');
+const { hasWords, loadWords, loadWordsOf } = await load('words/words.js');
 const { Names } = await load('pages/names.js');
+const { summarized } = await load('pages/activity/visits.js');
 const { history } = await load('pages/checked.js');
 await loadWords('en', true);
+await loadWordsOf('home');
 
 const { week, long } = samples;
 const [SKIPPED, START, ROWS] = [4, 5, 6];
@@ -35,7 +37,7 @@ function forged(sample, change) {
 }
 
 /** Draw the page at a hospital that answers with a sample, or with `answers`. Its clock and the device's may be ahead. */
-async function seen(sample, { answers = {}, nodeAheadMs = 0, deviceAheadMs = nodeAheadMs, did = sample.patient, parameters } = {}) {
+async function seen(sample, { answers = {}, nodeAheadMs = 0, deviceAheadMs = nodeAheadMs, did = sample.patient, parameters, name = 'seen' } = {}) {
   const { patient, status, accesses, cases, pages } = sample;
   Date.now = () => status.time_ms + deviceAheadMs;
   const within = (query) => ({ time }) => time >= (query.get('from') ?? '') && time <= (query.get('to') ?? '9');
@@ -46,6 +48,12 @@ async function seen(sample, { answers = {}, nodeAheadMs = 0, deviceAheadMs = nod
       looks: query.get('trails') === 'all' ? accesses.map((line) => ({ ...line, ...names(line.actor), origin: 'ledger' })) : [],
       next: null, patients: [patient], logs: [],
     }),
+    '/v1/looks/summary': () => ({
+      groups: summarized(accesses.map((line) => ({ ...line, ...names(line.actor), origin: 'ledger' })).reverse()),
+      complete: true, patients: [patient], logs: [], time: new Date(status.time_ms).toISOString(),
+    }),
+    '/v1/requests': { requests: [] }, '/v1/records': { records: [] }, '/v1/treatments': { treatments: [] },
+    [`/v1/research/${patient}`]: { studies: [] }, '/v1/patient-names/show': { patients: [], unanswered: [] },
     [`/v1/audit/patients/${patient}/proof`]: (query) => new Response(unhex(pages[query.get('before') ?? ''])),
     '/livez': () => new Response('', { headers: { date: new Date(status.time_ms + nodeAheadMs).toUTCString() } }),
     ...answers,
@@ -64,15 +72,15 @@ async function seen(sample, { answers = {}, nodeAheadMs = 0, deviceAheadMs = nod
   const me = { kind: 'staff', did };
   const verify = () => readGenesis(sample.genesis).then((network) => ({ ...network, parameters: { ...network.parameters, ...parameters } }));
   const here = { me, names: new Names(me, []), hospitals: { member: 'north' }, patient, offers: () => true, verify };
-  return drawn(await (await load('pages/seen.js')).show(here));
+  return drawn(await (await load(`pages/${name}.js`)).show(here));
 }
-const byId = (page, id) => ['section', 'button', 'p', 'div'].flatMap((tag) => page.all(tag)).find((each) => each.getAttribute('id') === id);
-const cards = (page) => page.all('article').map((card) => card.all('p').map((each) => each.textContent).join(' '));
-const heard = () => document.getElementById('heard').textContent;
+const byId = (page, id) => page.all(`[id=${id}]`)[0];
+const cards = (page) => page.all('article').map((card) => card.all('p').map((each) => each.wording).join(' '));
+const heard = () => document.getElementById('heard').wording;
 
 function assertClaimsNothing(page, warning) {
-  assert.doesNotMatch(page.textContent, /Complete|No entry is missing|None is missing/);
-  assert.match(page.all('.alarm')[0].textContent, warning);
+  assert.doesNotMatch(page.wording, /Checked|No entry is missing|None is missing/);
+  assert.match(page.all('.alarm')[0].wording, warning);
 }
 
 test('the page knows each event of a patient as the schema declares it, and has a sentence for it', () => {
@@ -96,15 +104,15 @@ test('the pages and heads of the vectors verify as the specification says', asyn
 
 test('a patient is told that another hospital takes over, and that their exclusion of it stays', async () => {
   const told = { member: 'north', successor: 'east', time: '2027-02-01T12:00:00Z' };
-  const said = async (succession) => (await seen(week, { answers: { [`/v1/people/${week.patient}`]: { delegates: [], successions: [succession] } } }))
-    .all('.succession')[0].textContent;
+  const said = async (succession) => (await seen(week, { name: 'home', answers: { [`/v1/people/${week.patient}`]: { delegates: [], successions: [succession] } } }))
+    .all('.succession')[0].wording;
   assert.match(await said({ ...told, status: 'proposed', excluded: true }), /vote until .* East Hospital takes over from North Hospital.*You have shut out East/);
   assert.match(await said({ ...told, status: 'done', excluded: false }), /^East Hospital took over from North Hospital .* Nobody new may read them\.$/);
 });
 
 test('a patient sees everybody who read, looked or was refused, and that nothing is missing', async () => {
   const page = await seen(week);
-  assert.match(byId(page, 'checked').textContent, /Complete for this key.*No entry is missing, from the registration/);
+  assert.match(byId(page, 'checked').wording, /Checked today.*No entry is missing, from the registration/);
   assert.equal(byId(page, 'misstated'), undefined);
   const said = cards(page).join('\n');
   for (const sentence of [
@@ -115,15 +123,15 @@ test('a patient sees everybody who read, looked or was refused, and that nothing
   ]) assert.match(said, sentence);
   const [others] = byId(page, 'others').all('details');
   await others.happens('toggle');
-  assert.match(others.textContent, /the hospitals refused \(consent.not_found\)You.*Gave a permission.*Registered as a patient/);
+  assert.match(others.wording, /the hospitals refused \(consent.not_found\)You.*Gave a permission.*Registered as a patient/);
 });
 
 test('a patient whose records nobody has read is told only that', async () => {
-  assert.match((await seen(samples.unread)).textContent, /Complete for this key.*No reading by others through CareTrace/);
+  assert.match((await seen(samples.unread)).wording, /Checked today.*No reading by others through CareTrace/);
 });
 
 test('somebody who acts for a patient gets the same proof', async () => {
-  assert.match(byId(await seen(week, { did: 'did:key:tim' }), 'checked').textContent, /Complete for this key/);
+  assert.match(byId(await seen(week, { did: 'did:key:tim' }), 'checked').wording, /Checked today/);
 });
 
 test('what a hospital hides or changes in its own list is shown all the same, and the page says so', async () => {
@@ -133,7 +141,7 @@ test('what a hospital hides or changes in its own list is shown all the same, an
     { time: week.accesses.at(-1).time }].map(changed);
   for (const accesses of [week.accesses.filter((line) => line.action !== 'list-records'), ...lies]) {
     const page = await seen({ ...week, accesses });
-    assert.match(byId(page, 'misstated').textContent, /North Hospital left out or changed 1 entry about/);
+    assert.match(byId(page, 'misstated').wording, /North Hospital left out or changed 1 entry about/);
     assert.deepEqual(cards(page), honest);
   }
 });
@@ -144,7 +152,7 @@ test('an emergency is shown as the ledger has it, whatever the hospital lists', 
   for (const cases of [[], [other], [emergency, { ...other, case: 'b-invented' }]]) {
     const shown = (await seen({ ...week, cases })).all('.emergency');
     assert.equal(shown.length, 1);
-    assert.match(shown[0].textContent, /Dr Ben Osei opened your records.*it was no emergency/);
+    assert.match(shown[0].wording, /Dr Ben Osei opened your records.*it was no emergency/);
   }
 });
 
@@ -177,7 +185,7 @@ test('a proof with an outcome left out, changed, moved or repeated proves nothin
   }
   const page = await seen(forged(week, changes['left out']));
   assertClaimsNothing(page, /does not match what the hospitals have signed/);
-  assert.match(page.textContent, /cannot prove that nothing is missing.*Dr Ben Osei read/);
+  assert.match(page.wording, /cannot prove that nothing is missing.*Dr Ben Osei read/);
 });
 
 test('a hospital that sends no proof, or one from before version 3, is not believed', async () => {
@@ -197,29 +205,49 @@ test('a head counts for ten minutes, by the clock of the hospital and by that of
   assertClaimsNothing(await seen(week, { deviceAheadMs: 90 * MINUTE_MS }), /Is the clock of this device right/);
 });
 
-test('a long trail is complete once its older entries were fetched and checked', async () => {
+test('the first page has the people of the week, also those whom the hospital leaves out of its summary', async () => {
+  const honest = await seen(week, { name: 'home' });
+  assert.match(byId(honest, 'week').wording, /2 people looked this week.*Checked today.*Emergency.*Dr Ben Osei read 1 laboratory result/);
+  assert.deepEqual([byId(honest, 'misstated'), ...honest.all('.not-loaded')], [undefined]);
+  const hiding = await seen({ ...week, cases: [], accesses: week.accesses.filter(({ actor }) => actor !== week.ben) }, { name: 'home' });
+  assert.match(byId(hiding, 'week').wording, /2 people looked.*North Hospital left out .* about: Dr Ben Osei.*Emergency.*Dr Ben Osei read 1 lab/);
+  assertClaimsNothing(await seen(forged(week, (page) => page[ROWS].pop()), { name: 'home' }), /does not match what the hospitals have signed/);
+});
+
+test('the first page says what it has not checked or could not load', async () => {
+  assert.match(byId(await seen(long, { name: 'home' }), 'checked').wording, /Checked in part/);
+  const summary = { groups: [], complete: true, patients: [week.patient], logs: [{ member: 'south', state: 'no-answer', logs: [] }] };
+  const answers = { '/v1/looks/summary': summary, '/v1/treatments': () => refusal(500, 'internal') };
+  const page = await seen(samples.unread, { name: 'home', answers });
+  assert.match(page.wording, /list is not complete.*No answer from South Hospital.*Who has access\s*This could not be loaded/);
+});
+
+test('a long trail is fetched and checked by days, however many entries they have', async () => {
   const page = await seen(long);
-  assert.match(byId(page, 'checked').textContent, /Checked in part.*the newest 150 of \d+ entries/);
-  // Its permit is in the older part. The emergency is older too, and still comes first.
-  assert.match(cards(page).join(), /^Emergency.*Dr Ben Osei read 1 (laboratory result|record)\./);
-  assert.doesNotMatch(page.textContent, /Complete|looked at the list|left out/);
-  await byId(page, 'older').happens('click');
-  assert.match(page.textContent, /Complete for this key.*looked at the list/);
+  assert.match(page.wording, /Checked today.*from the registration.*looked at the list/);
   assert.equal(byId(page, 'misstated'), undefined);
   assert.equal(byId(page, 'older').hidden, true);
 });
 
-test('older entries that are forged or missing change nothing on the page', async () => {
+test('older entries that are forged or missing are not shown, and the page says so', async () => {
   const before = Object.keys(long.pages).find(Boolean);
   const older = unpack(unhex(long.pages[before]));
   older[ROWS].splice(3, 1);
   const proof = `/v1/audit/patients/${long.patient}/proof`;
-  for (const [answer, why] of [[new Response(pack(older)), /cannot prove/], [refusal(503, 'history.incomplete'), /does not keep that/]]) {
-    const page = await seen(long, { answers: { [proof]: (query) => (query.has('before') ? answer : new Response(unhex(long.pages['']))) } });
-    const shown = page.textContent;
+  for (const [answer, note, why] of [
+    [() => new Response(pack(older)), /Only the newest entries are shown.*cannot prove/, /cannot prove/],
+    [() => refusal(503, 'history.incomplete'), /keeps only the newer part/, /does not keep that/],
+  ]) {
+    const page = await seen(long, { answers: { [proof]: (query) => (query.has('before') ? answer() : new Response(unhex(long.pages['']))) } });
+    const shown = page.wording;
+    assert.match(shown, note);
+    assert.match(byId(page, 'checked').wording, /the newest 150 of \d+ entries/);
+    // Its permit is in the older part. The emergency is older too, and still comes first.
+    assert.match(cards(page).join(), /^Emergency.*Dr Ben Osei read 1 (laboratory result|record)\./);
+    assert.doesNotMatch(shown, /looked at the list|left out/);
     await byId(page, 'older').happens('click');
     assert.match(heard(), why);
-    assert.equal(page.textContent, shown);
+    assert.equal(page.wording, shown);
   }
 });
 
@@ -230,17 +258,17 @@ test('on an upgraded network the page says since when nothing is missing, and st
     upgraded: /Checked in part.*Complete since 15 Jan 2027.*For the time before, nothing proves.*wanted to read/,
   };
   for (const [name, sentence] of Object.entries(expected)) {
-    const { textContent } = await seen(samples[name]);
-    assert.match(textContent, sentence);
-    assert.match(textContent, /Dr Ben Osei read 1 laboratory result/);
-    assert.doesNotMatch(textContent, /Complete for|left out/);
+    const { wording } = await seen(samples[name]);
+    assert.match(wording, sentence);
+    assert.match(wording, /Dr Ben Osei read 1 laboratory result/);
+    assert.doesNotMatch(wording, /Checked today|left out/);
   }
 });
 
 test('with a linked key the page does not say complete', async () => {
-  const { textContent } = await seen(week, { answers: { '/v1/links': { links: [{ link: 'l-1' }] } } });
-  assert.match(textContent, /Checked in part.*Another key is linked to this one/);
-  assert.doesNotMatch(textContent, /Complete/);
+  const { wording } = await seen(week, { answers: { '/v1/links': { links: [{ link: 'l-1' }] } } });
+  assert.match(wording, /Checked in part.*Another key is linked to this one/);
+  assert.doesNotMatch(wording, /Checked today/);
 });
 
 test('an event that the page does not know is a line, also beside a known one', async () => {
@@ -249,14 +277,14 @@ test('an event that the page does not know is a line, also beside a known one', 
   trail.outcomes[2].events = [['consent.dreamed']];
   const lines = linesOf(trail);
   assert.deepEqual(lines.filter(({ action }) => action === 'unknown').map(({ kind }) => kind), ['record.teleported', 'consent.dreamed']);
-  assert.match(history(new Names(null, []), trail.patient, lines).textContent, /cannot describe \(record.teleported\)/);
+  assert.match(history(new Names(null, []), trail.patient, lines).wording, /cannot describe \(record.teleported\)/);
 });
 
 test('a page that is older than an event says that it cannot describe it, and shows all else', async () => {
   const known = KINDS.get('consent.granted');
   KINDS.delete('consent.granted');
   const page = await seen(week).finally(() => KINDS.set('consent.granted', known));
-  assert.match(byId(page, 'unknown').textContent, /cannot describe 1 entry \(consent.granted\)/);
+  assert.match(byId(page, 'unknown').wording, /cannot describe 1 entry \(consent.granted\)/);
   assert.deepEqual(cards(page), cards(await seen(week)));
 });
 
@@ -267,7 +295,7 @@ test('anybody can check a saved trail, and is told for which time it is complete
     const [field] = page.all('input');
     Object.defineProperty(field, 'files', { value: [new Blob([file])], configurable: true });
     await field.happens('change');
-    return page.textContent;
+    return page.wording;
   }
   const newest = await trailOf(long);
   const whole = fileOf(withOlder(newest, unhex(long.pages[newest.next])));

@@ -51,9 +51,13 @@ test('each purpose for which these pages read has words in a list of disclosures
 
 test('the pages with which people begin say nothing that is loaded later', async () => {
   const { default: first } = await import(new URL('words/en.js', web));
-  const source = ['app', 'view', 'names', 'welcome', 'seen'].map((name) => readFileSync(new URL(`pages/${name}.js`, web), 'utf8')).join('\n');
+  const source = ['app', 'view', 'names', 'welcome'].map((name) => readFileSync(new URL(`pages/${name}.js`, web), 'utf8')).join('\n');
   const named = [...source.matchAll(/'([a-zA-Z]+\.[\w.-]+)'/g)].map(([, key]) => key).filter((key) => key in english);
   assert.deepEqual(named.filter((key) => !(key in first)), []);
+  const { default: own } = await import(new URL('words/home_en.js', web));
+  const files = ['home.js', 'seen.js', ...readdirSync(new URL('pages/activity/', web)).map((name) => `activity/${name}`)];
+  const said = files.flatMap((name) => [...readFileSync(new URL(`pages/${name}`, web), 'utf8').matchAll(/'([a-zA-Z]+\.[\w.-]+)'/g)]).map(([, key]) => key);
+  assert.deepEqual(said.filter((key) => key in english && !(key in first) && !(key in own)), []);
 });
 
 test('who chooses a language while a page still loads gets the chosen one', async () => {

@@ -1,0 +1,132 @@
+// What a patient must not miss among the accesses, and what to do about an access that seems wrong.
+import { get, nowS } from '../../js/node.js';
+import { day, time, words, wordsWith } from '../../words/words.js';
+import { counted, together } from '../names.js';
+import { html, omitted } from '../template.js';
+import { ask, doing, icon, save, say } from '../view.js';
+
+/** @typedef {import('./visits.js').Line} Line */
+
+export const RECENT_MS = 30 * 86_400_000;
+
+/**
+ * @param {any} here
+ * @param {Line} line
+ */
+export const blockLink = ({ offers }, { height }) =>
+  (height && offers('block') ? html`<a class="to-block" href="#block/${height}">${words('seen.block', { height })}</a>` : omitted);
+
+/**
+ * Whether an emergency is less than 30 days old, or still waits for its review.
+ * @param {Line} emergency
+ */
+export const isRecent = ({ time: opened, reviewer, review_by: due }) =>
+  Date.parse(opened) > nowS() * 1000 - RECENT_MS || (!reviewer && Date.parse(due) > nowS() * 1000);
+
+/**
+ * @param {any} here
+ * @param {Line} emergency
+ * @returns {Promise<{ said?: string, failure?: any }>}
+ */
+async function reasonOf({ me, verify }, emergency) {
+  const [{ wordsOf }, network] = await Promise.all([import('../../js/records.js'), verify()]);
+  try {
+    // Neither a delegate nor a new key opens what was sealed to the patient's key. Hospitals that were told can.
+    return { said: await wordsOf(me, network, emergency.transaction) ?? (await get(me, `/v1/cases/${emergency.case}`)).words };
+  } catch (failure) {
+    // Attack: a hospital denies the reason of an emergency, so that the page shows an error instead of the emergency.
+    return { failure };
+  }
+}
+
+/**
+ * @param {any} here
+ * @param {Line} emergency
+ */
+export async function emergencyCard(here, emergency) {
+  const { names } = here;
+  const { practitioner, second, reviewer, reviewers, status, until } = emergency;
+  const [{ said, failure }] = await Promise.all([reasonOf(here, emergency), names.look(second ? [practitioner, second] : [practitioner])]);
+  /** @type {(key: string, did: string) => unknown} */
+  const about = (key, did) => html`<p>${wordsWith(key, { who: html`<strong>${names.person(did).name}</strong>` })}</p>
+    <p class="soft">${names.person(did).about}</p>`;
+  const judge = { hospital: names.hospitals(reviewer ? [reviewer] : reviewers), day: day(emergency.review_by) };
+  const verdict = reviewer ? `seen.${status}` : reviewers.length ? 'seen.toJudge' : 'seen.notJudged';
+  const span = words(Date.parse(until) > nowS() * 1000 ? 'seen.until' : 'seen.over', { time: time(emergency.time), until: time(until) });
+  return html`
+    <article class="card alarm tight emergency">
+      <p class="kind">${icon('alert')}${words('seen.emergency')}</p>
+      <div>${about('seen.opened', practitioner)}</div>
+      ${second ? html`<div class="agreed">${about('seen.agreed', second)}</div>` : omitted}
+      ${said ? html`<p class="heard">${words('seen.wrote')}</p><blockquote>${said}</blockquote>` : omitted}
+      ${failure ? html`<p class="soft">${words('seen.noReason')}</p>` : omitted}
+      <p class="soft">${span} ${words(verdict, judge)}</p>
+      <div class="row spread">${wrongButton(here, emergency)}${blockLink(here, emergency)}</div>
+    </article>`;
+}
+
+/**
+ * Cards for erased records that a hospital has added again, and for exclusions that a delegate has ended.
+ * @param {any} here
+ * @param {Line[]} lines the newest first
+ */
+export async function noticesOf(here, lines) {
+  const { me, names } = here;
+  const lifted = lines.filter(({ action, state, actor, patient }) => action === 'end-exclusion' && state === 'done' && patient === me.did && actor !== me.did);
+  await names.look(lifted.map(({ actor }) => actor));
+  /** @type {Line[][]} */
+  const addedAgain = together(lines.filter(({ repeats }) => repeats), (/** @type {Line} */ { member }) => member);
+  return [
+    ...addedAgain.map((some) => html`
+      <article class="card alarm tight added-again">
+        <p class="kind">${icon('alert')}${words('seen.again')}</p>
+        <p>${words('seen.addedAgain', { hospital: names.hospital(some[0].member), what: counted(some), time: time(some[0].time) })}</p>
+        <p>${wrongButton(here, some[0])}</p>
+      </article>`),
+    ...lifted.map((line) => html`
+      <p class="card exclusion-ended">${words('seen.exclusionEnded', { who: names.person(line.actor).name, day: day(line.time) })}
+        <a href="#allowed">${words('page.allowed')}</a></p>`),
+  ];
+}
+
+/**
+ * @param {any} here
+ * @param {Line} line
+ */
+export const wrongButton = (here, line) => html`<button class="wrong" @click=${() => seemsWrong(here, line)}>${words('seen.wrong')}</button>`;
+
+/**
+ * @param {any} here
+ * @param {string} transaction
+ */
+async function saveReceipt({ me, verify }, transaction) {
+  const [{ proven }, network] = await Promise.all([import('../../js/ledger.js'), verify()]);
+  save((await proven(me, network, transaction)).receipt, `caretrace-${transaction.slice(0, 12)}.receipt`);
+  say(words('wrong.saved'));
+}
+
+/**
+ * Say whom to ask about an access, and offer its proof.
+ * @param {any} here
+ * @param {Line} line
+ */
+function seemsWrong(here, line) {
+  const { names, offers } = here;
+  const { member, transaction } = line;
+  const contact = names.contact(member);
+  const hasProof = Boolean(transaction) || line.seal !== null;
+  const keep = doing(() => (transaction ? saveReceipt(here, transaction) : here.looks.saveProof(line)));
+  ask(words('wrong.title'), html`
+    <p>${words('wrong.ask', { hospital: names.hospital(member) })}</p>
+    ${contact ? html`<div><h3>${words('wrong.contact')}</h3><p>${contact}</p></div>` : html`<p>${words('wrong.noContact')}</p>`}
+    <div>
+      <h3>${words('wrong.number')}</h3>
+      <p class="code">${transaction?.slice(0, 12) ?? line.line}</p>
+      ${transaction ? omitted : html`<p>${words('wrong.alsoTell', { time: time(line.time) })}</p>`}
+    </div>
+    <p>${words(hasProof ? 'wrong.keep' : 'wrong.notSealed')}</p>
+    <div class="row">
+      ${hasProof ? html`<button class="main" @click=${keep}>${words('wrong.save')}</button>` : omitted}
+      ${line.origin !== 'ehr' && offers('allowed') ? html`<a class="button" href="#allowed">${words('wrong.stop')}</a>` : omitted}
+    </div>`);
+}

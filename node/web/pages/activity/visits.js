@@ -1,0 +1,206 @@
+// Turns the lines of a patient's list into people and days. Nothing here draws or asks the node.
+import { foldOf, personKey } from '../../js/looks.js';
+import { hasRead } from '../names.js';
+
+/**
+ * @typedef {Record<string, any>} Line one entry of `GET /v1/looks`, or of a proof
+ * @typedef {{ came: string, who: string, dayMs: number, first: Line, lines: Line[] }} Visit what one person did on one
+ *   day, by what `came` of it. `first` is the newest line
+ * @typedef {{ member: string, dayMs: number, lastDayMs: number, people: Visit[] }} Team those who used a file repeatedly
+ *   during a stay, from `dayMs` on. Each has one visit for all its days
+ * @typedef {{ newest: Line, count: number, records: Record<string, number> }} Group one entry of `GET /v1/looks/summary`
+ */
+
+const HOUR_MS = 3_600_000;
+const TEAM_MIN = 3;
+/** @type {Record<string, string>} */
+const SENTENCES = {
+  'list-records': 'listed', 'hold-record': 'copied', 'refused-often': 'often', 'declare-treatment': 'treats', 'end-treatment': 'treated',
+  'export-for-study': 'exported',
+};
+/** What counts as a look at a patient's data, from the most to the least that it shows. */
+const LOOKS = ['read', 'copied', 'exported', 'ehr', 'opened', 'listed', 'office'];
+
+/** @type {(a: Line, b: Line) => number} */
+export const newestFirst = (a, b) => Number(a.time < b.time) - Number(a.time > b.time);
+
+/**
+ * Local midnight of a moment's day, or of a day that many days later.
+ * @param {string | number} moment
+ */
+export function dayOf(moment, later = 0) {
+  const date = new Date(moment);
+  return new Date(date.getFullYear(), date.getMonth(), date.getDate() + later).getTime();
+}
+
+/**
+ * Which sentence a line gets on a person's card; null if it is shown in another place.
+ * @param {Line} line
+ * @param {string} patient
+ * @returns {string | null}
+ */
+export function cameOf(line, patient) {
+  const { action, state, code, origin } = line;
+  if (origin === 'repeat' || line.same) return 'read';
+  if (line.mistaken) return 'mistaken';
+  const fold = foldOf(/** @type {any} */ (line));
+  if (line.source?.endsWith('caretrace-offices') && !fold) return 'office';
+  if (origin === 'ehr') return line.outcome !== 'ok' ? 'ehrFailed' : fold === 'lists' ? 'inList' : 'ehr';
+  // The emergencies of this key have cards of their own.
+  if (action === 'emergency') return state === 'denied' ? 'noEmergency' : line.patient === patient ? null : 'opened';
+  if (action !== 'read') return state === 'done' ? SENTENCES[action] ?? null : null;
+  if (hasRead({ state })) return 'read';
+  if (state !== 'denied') return 'permitted';
+  // Other refusals have nothing to do with consents, such as that of a record that the patient had erased.
+  return code === 'consent.denied' ? 'refused' : 'failed';
+}
+
+/**
+ * The code of a person differs between two hospital numbers of one patient, so a name counts where there is one.
+ * @param {Line} line
+ * @returns {string}
+ */
+const whoOf = ({ origin, member, actor, actor_name: name }) => (origin === 'ehr' && name ? personKey(member, name) : actor);
+
+/**
+ * @template T
+ * @param {T[]} all
+ * @param {(each: T) => unknown} keyOf
+ * @returns {T[][]} the groups, in the order of their first items
+ */
+export function groupsOf(all, keyOf) {
+  const groups = new Map();
+  for (const each of all) {
+    const key = keyOf(each);
+    if (!groups.has(key)) groups.set(key, []);
+    groups.get(key).push(each);
+  }
+  return [...groups.values()];
+}
+
+/**
+ * @param {Line[]} lines the newest first
+ * @param {string} patient
+ * @returns {Visit[]}
+ */
+export function visitsOf(lines, patient) {
+  const visits = lines.map((line) => {
+    const first = line.same ?? line;
+    return { came: cameOf(line, patient) ?? '', who: whoOf(first), dayMs: dayOf(first.time), first, lines: [line] };
+  });
+  return groupsOf(visits.filter(({ came }) => came), ({ dayMs, who, came }) => `${dayMs} ${who} ${came}`).map(joined);
+}
+
+/** @param {Visit[]} visits of one person, the newest first */
+const joined = (visits) => ({ ...visits[0], lines: visits.flatMap(({ lines }) => lines) });
+
+/** @param {Visit} visit */
+const isRoutine = ({ came, lines }) => came === 'ehr' || (came === 'read' && lines.every((line) => (line.same ?? line).ground === 'treatment'));
+
+/** @param {Visit[]} visits of one person, the newest first */
+function isRepeated(visits) {
+  const { lines } = joined(visits);
+  return Date.parse(lines[0].time) - Date.parse(lines[lines.length - 1].time) >= HOUR_MS;
+}
+
+/**
+ * Split the visits at one hospital wherever a whole day has none.
+ * @param {Visit[]} visits the newest first
+ */
+function staysOf(visits) {
+  let stay = 0;
+  const numbers = new Map(visits.map((visit, i) => [visit, (stay += Number(i > 0 && visit.dayMs < dayOf(visits[i - 1].dayMs, -1)))]));
+  return groupsOf(visits, (visit) => numbers.get(visit));
+}
+
+/**
+ * Put the team of each stay together, behind everybody else of its days. No hospital says who belongs to a team. It is
+ * at least three people who each came back after an hour or more, on days without a gap.
+ * @param {Visit[]} visits the newest first
+ * @returns {(Visit | Team)[]}
+ */
+export function withTeams(visits) {
+  const stays = groupsOf(visits.filter(isRoutine), ({ first }) => first.member).flatMap(staysOf);
+  const found = stays.map((stay) => groupsOf(stay, ({ who, came }) => `${who} ${came}`).filter(isRepeated))
+    .filter((people) => new Set(people.map(([{ who }]) => who)).size >= TEAM_MIN);
+  const teams = found.map((people) => {
+    const days = people.flat().map(({ dayMs }) => dayMs);
+    return { member: people[0][0].first.member, dayMs: Math.min(...days), lastDayMs: Math.max(...days), people: people.map(joined) };
+  });
+  const inTeams = new Set(found.flat(2));
+  return [...visits.filter((visit) => !inTeams.has(visit)), ...teams].sort((a, b) => b.dayMs - a.dayMs);
+}
+
+/** @param {string} text */
+const plain = (text) => text.normalize('NFD').replace(/\p{M}/gu, '').toLowerCase().replaceAll('ß', 'ss');
+/**
+ * Whether a text has all typed words, in any order and with or without accents.
+ * @param {string} text
+ * @param {string} typed
+ */
+export const hasTyped = (text, typed) => plain(typed).split(/[\s,.]+/).every((word) => plain(text).includes(word));
+
+/**
+ * What a line shows of a patient's data, as one of `LOOKS`; null if it is no look by a person.
+ * @param {Line} line
+ */
+export function lookOf(line) {
+  // Without a patient, an emergency counts too.
+  const came = foldOf(/** @type {any} */ (line)) ? null : cameOf(line, '');
+  return came && LOOKS.includes(came) ? came : null;
+}
+
+/**
+ * Everybody who looked, once, with the group that shows the most. The newest come first.
+ * @param {Group[]} groups
+ * @param {(did: string) => string | false} nameOf
+ * @returns {(Group & { came: string })[]}
+ */
+export function lookersOf(groups, nameOf) {
+  const looks = groups.map((group) => ({ ...group, came: lookOf(group.newest) ?? '' })).filter(({ came }) => came)
+    .sort((a, b) => newestFirst(a.newest, b.newest));
+  const withKeys = looks.map(({ newest }) => newest).filter(({ origin, actor }) => origin !== 'ehr' && nameOf(actor));
+  // A hospital's own system may log somebody who has a key.
+  const dids = new Map(withKeys.map((line) => [personKey(line.actor_member ?? line.member, nameOf(line.actor)), line.actor]));
+  /** @param {typeof looks[0]} look */
+  const rank = ({ came, newest }) => 2 * LOOKS.indexOf(came) + Number(newest.origin === 'repeat');
+  return groupsOf(looks, ({ newest }) => dids.get(whoOf(newest)) ?? whoOf(newest)).map((own) => {
+    const [best] = [...own].sort((a, b) => rank(a) - rank(b) || b.count - a.count);
+    const isLogged = best.newest.origin === 'ehr';
+    return { ...best, count: isLogged ? own.reduce((sum, { came, count }) => sum + (came === best.came ? count : 0), 0) : best.count };
+  });
+}
+
+/**
+ * Sum up lines of a proof as the node sums up its own.
+ * @param {Line[]} lines the newest first
+ * @returns {Group[]}
+ */
+export const summarized = (lines) => groupsOf(lines, (line) => `${line.actor} ${lookOf(line)}`).map((same) => {
+  const records = groupsOf(same.filter(({ record }) => record), ({ record }) => record).map(([line]) => line);
+  const kinds = groupsOf(records, ({ category }) => category).map((some) => [some[0].category ?? '', some.length]);
+  return { newest: same[0], count: same.length, records: Object.fromEntries(kinds) };
+});
+
+/**
+ * Compare a hospital's summary with a proof that is complete after `fromMs` and up to `untilMs`. The result has the
+ * `groups` to show, and the proved lines that the hospital has `omitted`.
+ * @param {Group[]} listed
+ * @param {Line[]} proved the newest first
+ * @param {{ patient: string, fromMs: number, untilMs: number }} proof
+ */
+export function withProved(listed, proved, { patient, fromMs, untilMs }) {
+  /** @param {Line} line */
+  const keyOf = (line) => `${line.actor} ${lookOf(line)}`;
+  /** @param {Line} line */
+  const isOfTrail = (line) => line.origin === 'ledger' && line.patient === patient;
+  const looks = proved.filter(lookOf);
+  const [signed, said] = [looks, listed.map(({ newest }) => newest).filter(isOfTrail)].map((lines) => new Set(lines.map(keyOf)));
+  // A reading that was permitted at the end of the proof may have been served since.
+  const readers = new Set(proved.filter(({ action, state }) => action === 'read' && state !== 'denied').map(({ actor }) => actor));
+  /** @param {Line} line */
+  const isInvented = (line) => isOfTrail(line) && lookOf(line) && Date.parse(line.time) > fromMs && Date.parse(line.time) <= untilMs
+    && !signed.has(keyOf(line)) && !(line.action === 'read' && readers.has(line.actor));
+  const omitted = looks.filter((line) => !said.has(keyOf(line)));
+  return { groups: [...listed.filter(({ newest }) => !isInvented(newest)), ...summarized(omitted)], omitted };
+}

@@ -1,0 +1,82 @@
+// Who looked in the last seven days: the node's summary, compared with the newest part of the proved trail.
+import { whose } from '../../js/looks.js';
+import { get, getAll, nowS } from '../../js/node.js';
+import { isFromStart, linesOf } from '../../js/trail.js';
+import { time, words } from '../../words/words.js';
+import { checkedTitle, clockWarning, misstatedCard, newestTrail, provedCases, sinceMs, unprovedLine } from '../checked.js';
+import { coverageOf } from '../looks.js';
+import { html, omitted } from '../template.js';
+import { checkLine } from './folds.js';
+import { lookersOf, lookOf, newestFirst, withProved } from './visits.js';
+
+/** @typedef {import('./visits.js').Line} Line */
+
+export const WEEK_MS = 7 * 86_400_000;
+
+/**
+ * The `people` of the week, all `emergencies`, the newest `lines` of the trail, and what was `checked`. The list
+ * `isWhole` unless the node says that it lacks something.
+ * @param {any} here
+ * @param {any} status
+ */
+export async function loadWeek(here, status) {
+  const { me, names, patient } = here;
+  const fromMs = nowS() * 1000 - WEEK_MS;
+  /** @type {any[]} */
+  const [summary, proof, cases] = await Promise.all([
+    whose(me, status, patient).then((query) => get(me, '/v1/looks/summary', { ...query, from: new Date(fromMs).toISOString() })),
+    status.protocol.version >= 3 ? newestTrail(here) : {}, getAll(me, '/v1/cases', { patient }, 'cases', 'before'),
+  ]);
+  /** @type {Line[]} */
+  const listed = summary.groups.map((/** @type {any} */ { newest }) => newest);
+  names.learn([...cases, ...listed.filter(({ origin }) => origin !== 'ehr').map((line) => ({ ...line, member: line.actor_member ?? line.member }))]);
+  const found = proof.trail ? await compared(here, status, summary, proof.trail, fromMs) : {
+    groups: summary.groups, lines: listed,
+    // A delegate from whom something is hidden gets no proof. That is no fault of the hospital.
+    checked: [!summary.withheld && proof.warning || omitted, unprovedLine(here, status)],
+  };
+  const others = found.groups.filter((/** @type {any} */ { newest }) => !isOwn(here, summary, newest));
+  return {
+    people: lookersOf(others, (did) => !names.isUnnamed(did) && names.person(did).name),
+    emergencies: /** @type {Line[]} */ (proof.trail ? provedCases(proof.trail, found.lines, cases) : cases).sort(newestFirst),
+    lines: found.lines,
+    checked: [found.checked, coverageOf(names, summary)],
+    isWhole: summary.complete && !summary.logs.some((/** @type {any} */ { state }) => state === 'no-answer'),
+  };
+}
+
+/**
+ * @param {any} here
+ * @param {any} summary
+ * @param {Line} line
+ */
+const isOwn = ({ me, patient }, { patients }, { actor }) => actor === me.did || (me.did === patient && patients.includes(actor));
+
+/**
+ * @param {any} here
+ * @param {any} status
+ * @param {any} summary
+ * @param {any} trail
+ * @param {number} fromMs
+ */
+async function compared(here, status, summary, trail, fromMs) {
+  const { names, patient } = here;
+  /** @type {Line[]} */
+  const lines = linesOf(trail).reverse();
+  const ofWeek = lines.filter((line) => line.patient === patient && Date.parse(line.time) >= fromMs && !isOwn(here, summary, line));
+  const provedFromMs = isFromStart(trail) ? -Infinity : sinceMs(trail);
+  const { groups, omitted: added } = withProved(summary.groups, ofWeek, { patient, fromMs: provedFromMs, untilMs: trail.head.timeMs });
+  await names.look(added.map(({ actor }) => actor).filter((actor) => actor.startsWith('did:')));
+  // The summary may be older than the proof. It lacks what is older than its own period or the node's blocks.
+  const summaryMs = Date.parse(summary.time);
+  const isSettled = (/** @type {Line} */ line) => lookOf(line) !== 'read' || trail.head.timeMs <= summaryMs;
+  const hidden = added.filter((line) => summary.complete && !line.isPartial && Date.parse(line.time) <= summaryMs && isSettled(line)
+    && line.height > (status.history_from ? status.history_from + 1 : 0));
+  const isWhole = provedFromMs < fromMs && summary.patients.length === 1;
+  const places = { hospitals: names.hospitals(trail.head.signedBy), since: time(Math.max(provedFromMs, fromMs)), time: time(trail.head.timeMs) };
+  const line = clockWarning(trail) || checkLine({ id: 'checked', title: checkedTitle(trail, isWhole), hasPassed: isWhole }, html`
+    <p>${words('home.checked', places)}</p>
+    ${summary.patients.length > 1 ? html`<p>${words('check.linked')}</p>` : omitted}
+    <p>${words('home.notChecked')} <a href="#seen">${words('page.seen')}</a></p>`);
+  return { groups, lines, checked: [misstatedCard(here, hidden) || omitted, line] };
+}

@@ -1,0 +1,177 @@
+// A patient's first page: what needs an answer, who looked this week, what is new, and who has access.
+import { get, getAll, nowS } from '../js/node.js';
+import { day, hasWords, listed, locale, number, words, wordsWith } from '../words/words.js';
+import { badge, personOf } from './activity/cards.js';
+import { emergencyCard, isRecent, noticesOf, RECENT_MS } from './activity/notices.js';
+import { summarized } from './activity/visits.js';
+import { loadWeek, WEEK_MS } from './activity/week.js';
+import { actorsOf, isStanding, isToRead } from './names.js';
+import { html, omitted } from './template.js';
+import { icon } from './view.js';
+
+/** @typedef {import('./activity/visits.js').Line} Line */
+
+const PEOPLE_SHOWN = 4;
+const READERS_SHOWN = 6;
+const RECORDS_ASKED = 50;
+
+/** @param {any} here */
+export async function show(here) {
+  const { me, names, patient, offers } = here;
+  const status = await get(me, '/v1/status');
+  const person = get(me, `/v1/people/${patient}`);
+  // The emergencies and the people of the week must be shown also if one of the other parts fails.
+  const failed = () => html`<p class="soft not-loaded">${words('home.notLoaded')}</p>`;
+  const [week, about, requests, records, readers] = await Promise.all([
+    loadWeek(here, status), person,
+    offers('allowed') && status.protocol.version >= 2 ? requestLines(here).catch(() => [task('requests', '#allowed', words('home.noRequests'))]) : [],
+    newRecords(here).catch(failed), offers('allowed') ? person.then((found) => readerList(here, found)).catch(failed) : null,
+    names.hasPatient(patient) || names.lookPatients([patient]).catch(() => null), // Without a name, the page has its title.
+  ]);
+  const tasks = [...patient === me.did ? ownTasks(about) : [], ...requests];
+  const recent = week.lines.filter(({ time }) => Date.parse(time) > nowS() * 1000 - RECENT_MS);
+  const [emergencies, notices] = await Promise.all([Promise.all(week.emergencies.filter(isRecent).map((each) => emergencyCard(here, each))), noticesOf(here, recent)]);
+  return html`
+    <h1>${names.nameOfPatient(patient) || (patient === me.did && me.name) || words('home.title')}</h1>
+    <div class="home">
+      ${tasks.length ? html`<section id="tasks" class="tasks"><h2 class="heard">${words('home.tasks')}</h2><ul>${tasks}</ul></section>` : omitted}
+      <section id="week">
+        <h2 class="answer">${headline(week)}</h2>
+        <div class="checks">${week.checked}</div>
+        <div class="stack">${emergencies}${notices}${peopleCard(here, week.people.filter(({ came, newest }) => came !== 'opened' || newest.patient !== patient))}</div>
+      </section>
+      ${patient === me.did ? (about.successions ?? []).map((/** @type {any} */ each) => successionCard(names, each)) : omitted}
+      ${part('new', words('home.new'), records, '#records', words('home.toRecords'))}
+      ${readers ? part('readers', words('home.readers'), readers, '#allowed', words('home.toSharing')) : omitted}
+    </div>`;
+}
+
+/** @param {{ people: unknown[], isWhole: boolean }} week */
+function headline({ people: { length: count }, isWhole }) {
+  if (!count) return words(isWhole ? 'home.nobody' : 'home.nobodyKnown');
+  return words(isWhole ? 'home.looked' : 'home.lookedAtLeast', { count });
+}
+
+/** @type {(id: string, title: string, content: unknown, href: string, label: string) => unknown} */
+const part = (id, title, content, href, label) => html`
+  <section class="card tight" id=${id}><h2>${title}</h2>${content}<a class="onward" href=${href}>${label}</a></section>`;
+
+/**
+ * The newest people of the week. An emergency in which nothing was read has its own card instead.
+ * @param {any} here
+ * @param {Awaited<ReturnType<typeof loadWeek>>['people']} people
+ */
+function peopleCard({ names }, people) {
+  const when = new Intl.DateTimeFormat(locale(), { day: 'numeric', month: 'short', hour: 'numeric', minute: '2-digit' });
+  /** @param {typeof people[0]} looker */
+  function row({ came, newest, count, records }) {
+    const { name, about } = personOf(names, newest);
+    return html`
+      <li class="visit" data-came=${came}>${badge(names, newest)}
+        <div>
+          <p>${wordsWith(`seen.${came}`, { who: html`<strong>${name}</strong>`, what: kindsInWords(records), count })}</p>
+          <p class="soft">${about && `${about} · `}<span class="when">${when.format(new Date(newest.time))}</span></p>
+        </div>
+      </li>`;
+  }
+  const more = people.length - PEOPLE_SHOWN;
+  const link = html`<a class="onward" id="all-activity" href="#seen">${more > 0 ? words('home.more', { count: more }) : words('home.toActivity')}</a>`;
+  return people.length ? html`<div class="card"><ul class="lookers">${people.slice(0, PEOPLE_SHOWN).map(row)}</ul>${link}</div>` : link;
+}
+
+/**
+ * "3 laboratory results and 1 medicine". Of many kinds, only the number of all records is said.
+ * @param {Record<string, number>} records by category
+ */
+function kindsInWords(records) {
+  const kinds = Object.entries(records).sort(([, a], [, b]) => b - a);
+  const isShort = kinds.length <= 2 && kinds.every(([kind]) => hasWords(`count.${kind}`));
+  const total = kinds.reduce((sum, [, count]) => sum + count, 0);
+  return isShort ? listed(kinds.map(([kind, count]) => words(`count.${kind}`, { count }))) : words('count.record', { count: total });
+}
+
+/** @type {(id: string, href: string, text: unknown, isAlarm?: boolean) => unknown} */
+const task = (id, href, text, isAlarm = false) => html`
+  <li class=${isAlarm ? 'alarm' : ''} id=${id}><a href=${href}>${icon(isAlarm ? 'alert' : 'info')}<span>${text}</span></a></li>`;
+
+/** @param {any} person what the node says about the signed-in patient */
+const ownTasks = ({ recovery, moved_practitioners: moved = [] }) => [
+  // Attack: those whom the patient chose take the key over, and the patient never opens the page that says so.
+  recovery?.under_way.length > 0 && task('new-key', '#recovery', html`<strong>${words('recovery.pending')}.</strong> ${words('seen.newKey')}`, true),
+  moved.length > 0 && task('moved-away', '#allowed', words('seen.moved')),
+  recovery?.shared_hospital && task('one-hospital', '#recovery', words('seen.oneHospital')),
+].filter(Boolean);
+
+/**
+ * One line for all requests, so that they do not push the people of the week off the screen.
+ * @param {any} here
+ */
+async function requestLines({ me, names, patient }) {
+  const requests = await getAll(me, '/v1/requests', { patient, open: true }, 'requests', 'before');
+  names.learn(requests.map((each) => ({ ...each, actor: each.practitioner })));
+  return requests.slice(0, 1).map(({ practitioner }) =>
+    task('requests', '#allowed', wordsWith('home.asks', { who: html`<strong>${names.person(practitioner).name}</strong>`, count: requests.length })));
+}
+
+/**
+ * Says that another hospital has taken over from one of the patient's, or that the network votes on this.
+ * @param {any} names
+ * @param {any} succession
+ */
+function successionCard(names, { member, successor, status, time, excluded }) {
+  const places = { hospital: names.hospital(member), successor: names.hospital(successor), day: day(time) };
+  return html`<p class="card soft succession">${words(status === 'done' ? 'seen.succeeded' : 'seen.toSucceed', places)} ${
+    excluded ? words('seen.successorExcluded', places) : omitted}</p>`;
+}
+
+/**
+ * What hospitals have added this week. The ledger says that, so no record is opened.
+ * @param {any} here
+ */
+async function newRecords({ me, patient }) {
+  const { records, next } = await get(me, '/v1/records', { patient, limit: RECORDS_ASKED });
+  /** @type {Line[]} */
+  const ofWeek = records.filter((/** @type {Line} */ { time }) => Date.parse(time) > nowS() * 1000 - WEEK_MS);
+  const added = ofWeek.filter(({ erasure, entered_in_error: isWrong }) => !erasure && !isWrong);
+  if (next && ofWeek.length === records.length) return html`<p>${words('home.addedMany', { count: number(added.length) })}</p>`;
+  const [group] = summarized(added.map(({ record, category }) => ({ record, category })));
+  const kinds = Object.entries(group?.records ?? {}).map(([kind, count]) => kindsInWords({ [kind]: count }));
+  return html`<p>${kinds.length ? words('home.added', { what: listed(kinds) }) : words('home.nothingNew')}</p>`;
+}
+
+/**
+ * The provisions of a consent that let somebody read.
+ * @param {any} provision
+ * @returns {any[]}
+ */
+const permitsIn = (provision) => (!isToRead(provision) ? [] : provision.effect === 'deny' ? provision.provisions.flatMap(permitsIn) : [provision]);
+
+/**
+ * Everybody whom a consent, a treatment, a delegation or a research rule lets read.
+ * @param {any} here
+ * @param {any} person what the node says about the patient
+ */
+async function readerList({ me, names, patient }, { delegates = [] }) {
+  const [consents, { treatments }, research] = await Promise.all([
+    getAll(me, '/v1/consents', { patient }, 'consents', 'before'), get(me, '/v1/treatments', { patient }), get(me, `/v1/research/${patient}`),
+  ]);
+  const permits = consents.filter((each) => each.kind === 'consent' && isStanding(each)).flatMap(({ provision }) => permitsIn(provision));
+  const helpers = delegates.filter((/** @type {any} */ { scopes }) => scopes.includes('read')).map((/** @type {any} */ { delegate }) => delegate);
+  /** @type {string[]} */
+  const people = [...permits.flatMap(({ practitioners }) => practitioners), ...helpers];
+  await names.look(people);
+  const members = [...permits.flatMap(({ members: whole, roles }) => [...whole, ...roles.map((/** @type {string} */ role) => role.split('/')[0])]),
+    ...treatments.filter((/** @type {any} */ { status }) => status !== 'excluded').map((/** @type {any} */ { member }) => member)];
+  const readers = [...new Set([
+    permits.some((each) => !actorsOf(each).length) && words('home.everybody'),
+    ...people.filter((did) => !names.excluding(did, consents).length).map((did) => names.person(did).name),
+    permits.some(({ care_teams: teams }) => teams.length) && words('home.careTeam'),
+    ...members.map((member) => words('home.staffOf', { hospital: names.hospital(member) })),
+    (research.rule?.status === 'set' || research.studies.length > 0 || permits.some(({ studies }) => studies.length)) && words('home.research'),
+  ].filter(Boolean))];
+  if (!readers.length) return html`<p>${words('home.noReaders')}</p>`;
+  const more = readers.length - READERS_SHOWN;
+  return html`
+    <ul class="chips">${[...readers.slice(0, READERS_SHOWN), ...more > 0 ? [words('home.moreReaders', { count: more })] : []].map((name) => html`<li>${name}</li>`)}</ul>
+    <p class="soft">${words('home.limits')}</p>`;
+}

@@ -1,0 +1,51 @@
+// How a patient's accesses become people, days and teams.
+import assert from 'node:assert/strict';
+import test from 'node:test';
+import { hasTyped, lookersOf, newestFirst, summarized, visitsOf, withProved, withTeams } from '../../../node/web/pages/activity/visits.js';
+
+const PIA = 'did:key:pia';
+const at = (day, hour, minute = 0) => new Date(2026, 4, day, hour, minute).toISOString();
+const logged = (name, time, more = {}) =>
+  ({ origin: 'ehr', member: 'north', patient: PIA, actor: `code of ${name}`, actor_name: name, action: 'read', outcome: 'ok', time, ...more });
+const read = (actor, time, more = {}) =>
+  ({ origin: 'ledger', member: 'north', patient: PIA, actor, action: 'read', state: 'served', record: 'r-1', category: 'note', time, ...more });
+const cardsOf = (lines) => withTeams(visitsOf(lines.sort(newestFirst), PIA))
+  .map((each) => each.people?.map(({ first }) => first.actor_name).sort().join('+') ?? each.first.actor_name);
+const stay = (day, more) => ['A', 'B', 'C'].flatMap((name) => [logged(name, at(day, 9), more), logged(name, at(day + 1, 9), more)]);
+
+test('the team of a stay is one card, behind everybody who looked only once', () => {
+  const nora = [logged('Nora', at(1, 2, 10)), logged('Nora', at(1, 2, 12))];
+  assert.deepEqual(cardsOf([...stay(1), ...nora, logged('Later', at(9, 9))]), ['Later', 'Nora', 'A+B+C']);
+});
+
+test('a day without a look ends a stay, and each hospital has its own', () => {
+  assert.deepEqual(cardsOf([...stay(1), ...stay(4), ...stay(4, { member: 'south' })]), ['A+B+C', 'A+B+C', 'A+B+C']);
+  assert.deepEqual(cardsOf([...stay(1), logged('A', at(4, 9))]), ['A', 'A+B+C']);
+});
+
+test('two people are no team, and a failed attempt is never folded into one', () => {
+  assert.deepEqual(cardsOf(stay(1).slice(2)).sort(), ['B', 'B', 'C', 'C']);
+  assert.deepEqual(cardsOf([...stay(1), logged('A', at(1, 12), { outcome: 'refused' })]), ['A', 'A+B+C']);
+});
+
+test('a name is found in any order, letter case and with or without accents', () => {
+  assert.deepEqual(['muller jorg', ' MÜLLER, J', 'weiss', '', 'miller'].map((typed) => hasTyped('Dr Jörg Müller-Weiß', typed)), [true, true, true, true, false]);
+});
+
+test('somebody counts once in a week, whatever they did and wherever it was logged', () => {
+  const lines = [
+    read('did:ben', at(2, 9), { action: 'list-records', state: 'done' }), read('did:ben', at(2, 8)), logged('OSEI, Ben', at(2, 8)),
+    logged('Nora', at(1, 9)), logged('Nora', at(1, 8), { actor: 'her other code' }),
+    read('did:refused', at(1, 7), { state: 'denied' }), logged('Backup', at(1, 6), { actor_role: 'program' }), logged('Clerk', at(1, 5), { what: 'list of patients' }),
+  ];
+  const people = lookersOf(lines.flatMap((line) => summarized([line])), (did) => did === 'did:ben' && 'Dr Ben Osei');
+  assert.deepEqual(people.map(({ came, count }) => [came, count]), [['read', 1], ['ehr', 2]]);
+});
+
+test('a proof adds whom a summary leaves out, and drops whom it invents within the proved time', () => {
+  const [honest, hidden, invented, earlier] = [read('did:a', at(5, 9)), read('did:b', at(5, 8)), read('did:c', at(5, 7)), read('did:d', at(1, 7))];
+  const proof = { patient: PIA, fromMs: Date.parse(at(3, 0)), untilMs: Date.parse(at(6, 0)) };
+  const { groups, omitted } = withProved(summarized([honest, invented, logged('Nora', at(5, 6)), earlier]), [honest, hidden], proof);
+  assert.deepEqual(groups.map(({ newest }) => newest.actor), ['did:a', 'code of Nora', 'did:d', 'did:b']);
+  assert.deepEqual(omitted, [hidden]);
+});
