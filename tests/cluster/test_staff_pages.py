@@ -19,6 +19,22 @@ from tests.support.running_network import PATIENCE_S, RunningNetwork
 pytestmark = pytest.mark.cluster
 
 SAID = "Unconscious after a fall, no relative present"
+# Receipts and certificates end with a validator's signature. This changes one bit of it.
+FORGE = """
+    const honest = window.fetch;
+    window.fetch = async (path, options) => {
+      const answer = await honest(path, options);
+      if (path.endsWith('/receipt')) {
+        const data = new Uint8Array(await answer.arrayBuffer());
+        data[data.length - 40] ^= 1;
+        return new Response(data);
+      }
+      if (!path.startsWith('/v1/blocks?')) return answer;
+      const { blocks: [block] } = await answer.json();
+      const forged = block.certificate.replace(/.(?=.{80}$)/, (digit) => (parseInt(digit, 16) ^ 1).toString(16));
+      return Response.json({ blocks: [{ ...block, certificate: forged }] });
+    };
+    """
 
 
 @contextmanager
@@ -71,15 +87,38 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
         officer.press("#find button")
         officer.see("#list td", "Read in an emergency")
         check(officer)
-        officer.press("nav a", "Network")
-        officer.see("#health", "The network works")
-        officer.see("[data-member=south]", "South Hospital")
-        officer.see("#problems", "waits for this hospital's vote")
-        officer.see(f"[data-proposal='{proposal}']", "For it: South Hospital")
-        officer.see("[data-evidence]", "West Hospital signed two different votes for block 1. North Hospital proved it")
-        check(officer)
+        registration, *_ = network.ask("audit", "patient", patient, "--node", "north")["entries"]
+        watch_the_network(officer, proposal, registration["height"])
     (case,) = network.ask("access", "cases", "--patient", patient, "--node", "north")["cases"]
     assert (case["status"], case["reviewer"]) == ("justified", "north")
+
+
+def watch_the_network(operator: Browser, proposal: str, height: int) -> None:
+    """Go from the network to a block and its transaction. Then the node sends both with a forged signature."""
+    operator.press("nav a", "Network")
+    operator.see("#health", "The network works")
+    operator.see("[data-member=south]", "South Hospital")
+    operator.see("#problems", "waits for this hospital's vote")
+    assert "South Hospital made a proposal" in operator.run("return document.querySelector('#events').textContent")
+    operator.see(f"[data-proposal='{proposal}']", "For it: South Hospital")
+    operator.see("[data-evidence]", "West Hospital signed two different votes for block 1. North Hospital proved it")
+    check(operator)
+    operator.press("#blocks a")
+    operator.see("#genuine", "Checked in this browser")
+    operator.run(f"location.hash = '#block/{height}'")
+    operator.see("#calls", "A patient was registered")
+    check(operator)
+    operator.press("#calls a")
+    operator.see("#transaction", f"Block {height}")
+    check(operator)
+    operator.run(FORGE)
+    for step, title in (
+        ("location.hash = location.hash.replace('transaction', 'receipt')", "Receipt"),
+        ("history.go(-2)", "Block"),
+    ):
+        operator.run(step)
+        operator.see("h1", title)
+        assert "Hospital" not in operator.see("main:has(#not-genuine)", "The check has failed")
 
 
 def propose(network: RunningNetwork) -> str:

@@ -14,6 +14,7 @@ import { loadStyle } from './styles.js';
  * @property {number} [height]
  * @property {{ low?: number, high?: number }} [band] a range that is shaded, such as the usual one of a result
  * @property {boolean} [isFromZero]
+ * @property {boolean} [isBars] bars instead of a line, which would not show a value between two gaps
  * @property {boolean} [isCount] the axis has whole numbers only
  */
 
@@ -26,9 +27,11 @@ const colour = (name) => getComputedStyle(document.documentElement).getPropertyV
 /**
  * @param {unknown} _
  * @param {number[]} ticks
+ * @param {number} _axis
+ * @param {number} _space
+ * @param {number} stepS
  */
-function timeLabels(_, ticks) {
-  const stepS = ticks.length > 1 ? ticks[1] - ticks[0] : DAY_S;
+function timeLabels(_, ticks, _axis, _space, stepS) {
   /** @type {Intl.DateTimeFormatOptions} */
   const clock = { hour: '2-digit', minute: '2-digit', second: stepS < 60 ? '2-digit' : undefined };
   /** @type {Intl.DateTimeFormatOptions} */
@@ -57,7 +60,7 @@ function shade(drawing, { low, high }) {
  * @param {Series} series
  * @param {PlotOptions} options
  */
-export async function plot(series, { label, height = 200, band, isFromZero = false, isCount = false }) {
+export async function plot(series, { label, height = 200, band, isFromZero = false, isCount = false, isBars = false }) {
   const [{ default: UPlot }] = await Promise.all([import('../vendor/uplot/uPlot.esm.js'), loadStyle('/vendor/uplot/uPlot.min.css')]);
   const element = Object.assign(document.createElement('div'), { className: 'plot' });
   element.setAttribute('role', 'img');
@@ -68,11 +71,13 @@ export async function plot(series, { label, height = 200, band, isFromZero = fal
   const drawing = new UPlot({
     width: 300,
     height,
+    padding: [8, 24, 0, 0],
     legend: { show: false },
     cursor: { show: false },
     scales: { y: { range: (_, min, max) => UPlot.rangeNum(Math.min(min ?? 0, ...limits), Math.max(max ?? 1, ...limits, isCount ? 1 : -Infinity), 0.1, true) } },
-    axes: [{ ...axis, size: 28, space: 90, values: timeLabels }, { ...axis, ...(isCount && { incrs: WHOLE_STEPS }), values: (_, ticks) => ticks.map(number) }],
-    series: [{}, { stroke: () => colour('--accent'), width: 2, points: { fill: () => colour('--accent') } }],
+    axes: [{ ...axis, size: 28, space: 70, values: timeLabels }, { ...axis, ...(isCount && { incrs: WHOLE_STEPS }), values: (_, ticks) => ticks.map(number) }],
+    series: [{}, isBars ? { fill: () => colour('--accent'), width: 0, points: { show: false }, paths: UPlot.paths.bars?.({ size: [0.7, 16, 2] }) }
+      : { stroke: () => colour('--accent'), width: 2, points: { fill: () => colour('--accent') } }],
     hooks: { drawClear: band ? [(drawn) => shade(drawn, band)] : [] },
   }, [series.times, series.values], element);
   let wasShown = false;

@@ -51,7 +51,7 @@ async function fromReceipts(here, height, named) {
     const { entries } = await get(here.me, trailOf(here), { after: height - 1, limit: 1 });
     for (const line of entries) if (line.height === height) ids.add(line.transaction);
   }
-  const fetched = await Promise.all([...ids].slice(0, RECEIPTS_MAX).map((id) => receiptOf(here, id)));
+  const fetched = await Promise.all([...ids].slice(0, RECEIPTS_MAX).map((id) => receiptOf(here, id, { isLook: false })));
   const receipts = fetched.flatMap((receipt) => (receipt?.height === height ? [receipt] : []));
   if (!receipts.length) return null;
   const count = receipts[0].callCount - receipts.length;

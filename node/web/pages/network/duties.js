@@ -98,7 +98,7 @@ function doctor(me) {
   return (/** @type {Status} */ { ready, voters, peers, duties, warnings }) => {
     const troubles = JSON.stringify([ready, voters, peers.map(({ connected }) => connected), duties?.map(({ kind }) => kind), warnings?.length]);
     if (troubles !== examined) examination = {};
-    if (!isRunning && (troubles !== examined || performance.now() - examinedAt > EXAMINE_EVERY_MS)) {
+    if (!isRunning && (troubles !== examined || performance.now() - examinedAt > (examination.error ? EVERY_MS : EXAMINE_EVERY_MS))) {
       [examined, examinedAt, isRunning] = [troubles, performance.now(), true];
       get(me, '/doctor').catch((error) => ({ error })).then((found) => { [examination, isRunning] = [found, false]; });
     }
@@ -124,10 +124,10 @@ export function duties(me, names) {
       getAll(me, '/v1/proposals', {}, 'proposals', 'before'), getAll(me, '/v1/evidence', {}, 'evidence', 'before')]);
     return { status, members, proposals: proposals.filter((each) => each.status === 'open'), evidence };
   }
-  return live(load, ({ data, error }) => html`${error ? html`<p class="card alarm net-trouble">${troubleWords(error)}</p>` : omitted}
+  return live(load, ({ data, error }) => html`<div class="net-duties">${error ? html`<p class="card alarm net-trouble">${troubleWords(error)}</p>` : omitted}
     <section class="card"><h2>${words('network.problems')}</h2><div id="problems">${problems(examine(data.status))}</div></section>
     ${data.evidence.map((each) => contradiction(each, names))}${data.proposals.map((each) => proposal(each, names))}
     <section class="card" id="member-details"><details><summary>${words('network.members')}</summary>${table(data, names)}</details>
       <p class="soft">${data.proposals.length ? omitted : words('network.noProposals')} ${data.evidence.length ? omitted : words('network.noEvidence')}</p>
-    </section>`, EVERY_MS);
+    </section></div>`, EVERY_MS);
 }

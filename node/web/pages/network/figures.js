@@ -6,6 +6,7 @@
 /** @typedef {{ started_ms: number, now_ms: number, interval_ms: number, samples: Sample[], events: NetworkEvent[] }} LastHour */
 
 export const HOUR_MS = 3_600_000;
+const SPAN_MS_MIN = 300_000;
 
 /**
  * Count calls by what they did, refusals first. All versions of a call count as one.
@@ -25,13 +26,14 @@ export function deedsOf(calls) {
 }
 
 /**
- * One figure for each interval since the node started, or of the last hour. An interval without a sample is a gap.
+ * One figure for each interval since the node started, for at least five minutes and at most an hour.
+ * An interval without a sample is a gap.
  * @param {LastHour} hour
  * @param {'calls' | 'commit_ms' | 'lag'} figure
  */
 export function seriesOf({ started_ms: started, now_ms: now, interval_ms: interval, samples }, figure) {
   const known = new Map(samples.map((sample) => [sample.time_ms, sample[figure]]));
-  const first = Math.max(Math.floor(Math.min(started, now) / interval), Math.ceil((now - HOUR_MS) / interval));
+  const first = Math.max(Math.floor(Math.min(started, now - SPAN_MS_MIN) / interval), Math.ceil((now - HOUR_MS) / interval));
   const times = Array.from({ length: Math.floor(now / interval) - first + 1 }, (_, i) => (first + i) * interval);
   return { times: times.map((time) => time / 1000), values: times.map((time) => known.get(time) ?? null) };
 }

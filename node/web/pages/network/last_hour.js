@@ -14,6 +14,9 @@ const FIGURES = /** @type {const} */ (['calls', 'commit_ms', 'lag']);
 const FAILURES = ['lost', 'quorum_lost', 'two_votes'];
 const EVENTS_IN_SIGHT = 6;
 
+/** @param {LastHour} hour */
+const isYoung = (hour) => hour.now_ms - hour.started_ms < HOUR_MS;
+
 /**
  * The sum of the calls, or the highest value of another figure.
  * @param {LastHour} hour
@@ -22,6 +25,7 @@ const EVENTS_IN_SIGHT = 6;
 function total({ samples }, figure) {
   const values = samples.map((sample) => sample[figure]);
   const count = figure === 'calls' ? samples.reduce((sum, { calls }) => sum + calls, 0) : highest(values);
+  if (figure === 'lag' && count === 0) return words('hour.noLag');
   return count === null ? words('hour.noValue') : words(`hour.total.${figure}`, { count, value: number(count) });
 }
 
@@ -38,7 +42,7 @@ const table = ({ samples }) => html`<details><summary>${words('hour.table')}</su
  * @param {HospitalNames} names
  */
 function events(hour, names) {
-  const start = hour.now_ms - hour.started_ms < HOUR_MS ? [{ time_ms: hour.started_ms, kind: 'started' }] : [];
+  const start = isYoung(hour) ? [{ time_ms: hour.started_ms, kind: 'started' }] : [];
   const lines = /** @type {LastHour['events']} */ ([...start, ...hour.events]).reverse().map(({ time_ms: at, kind, member, height }) =>
     html`<li data-event=${kind}><small>${clock(at)}</small>
       <span class=${FAILURES.includes(kind) ? 'net-refused' : omitted}>${words(`happened.${kind}`, { hospital: member && names.hospital(member) })}</span>
@@ -56,23 +60,20 @@ function events(hour, names) {
  */
 export async function lastHour(source, names) {
   const plots = await Promise.all(FIGURES.map((figure) =>
-    plot({ times: [], values: [] }, { label: words(`hour.about.${figure}`), height: 130, isFromZero: true, isCount: true })));
+    plot({ times: [], values: [] }, { label: words(`hour.about.${figure}`), height: 130, isFromZero: true, isCount: true, isBars: figure !== 'lag' })));
   async function load() {
     /** @type {LastHour} */
     const hour = await source('/v1/last-hour');
     FIGURES.forEach((figure, i) => plots[i].show(seriesOf(hour, figure)));
     return hour;
   }
-  return live(load, ({ data: hour, error }) => {
-    const minutes = Math.floor((hour.now_ms - hour.started_ms) / 60_000);
-    return html`${error ? html`<p class="card alarm net-trouble">${troubleWords(error)}</p>` : omitted}
+  return live(load, ({ data: hour, error }) => html`${error ? html`<p class="card alarm net-trouble">${troubleWords(error)}</p>` : omitted}
       <section class="card" id="last-hour"><h2>${words('hour.title')}</h2>
-        ${minutes < 60 ? html`<p class="soft" id="started">${words('hour.started', { time: clock(hour.started_ms) })}</p>` : omitted}
+        ${isYoung(hour) ? html`<p class="soft" id="started">${words('hour.started', { time: clock(hour.started_ms) })}</p>` : omitted}
         <div class="net-plots">${FIGURES.map((figure, i) => html`<div data-figure=${figure}>
           <h3>${words(`hour.name.${figure}`)} <span>${total(hour, figure)}</span></h3>
           ${plots[i].element}<small>${words(`hour.about.${figure}`)}</small></div>`)}</div>
         ${table(hour)}
       </section>
-      <section class="card" id="events"><h2>${words('hour.events')}</h2>${events(hour, names)}</section>`;
-  });
+      <section class="card" id="events"><h2>${words('hour.events')}</h2>${events(hour, names)}</section>`);
 }

@@ -34,7 +34,7 @@ import { icon } from '../view.js';
  *   events: [string, ...unknown[]][], file: Uint8Array }} Receipt
  */
 
-export const TRANSACTION_ID = /^[0-9a-f]{64}$/;
+const TRANSACTION_ID = /^[0-9a-f]{64}$/;
 
 /** @param {Here['me']} me */
 export const isOperator = (me) => me.kind === 'staff' && !me.isByLogin;
@@ -43,13 +43,14 @@ export const isOperator = (me) => me.kind === 'staff' && !me.isByLogin;
  * Fetch and check the receipt of a transaction. Returns null if the node knows none that this person may see.
  * @param {Here} here
  * @param {string} id
+ * @param {{ isLook?: boolean }} options whether the page shows or saves the people in it
  * @returns {Promise<Receipt | null>}
  */
-export async function receiptOf({ me, network }, id) {
+export async function receiptOf({ me, network }, id, { isLook = true } = {}) {
   if (!TRANSACTION_ID.test(id)) return null;
   try {
     // The node tells patients that an office has looked. It finds them in this answer, and cannot in a receipt.
-    if (me.kind === 'staff') await get(me, `/v1/transactions/${id}`);
+    if (isLook && me.kind === 'staff') await get(me, `/v1/transactions/${id}`);
     const file = new Uint8Array(await (await ask(me, 'GET', `/v1/transactions/${id}/receipt`)).arrayBuffer());
     const receipt = await verified(file, network);
     need(receipt.transaction === id, 'it is the receipt of another transaction');

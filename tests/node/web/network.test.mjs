@@ -1,0 +1,81 @@
+// What the network's page says of a node's status, its blocks and its last hour.
+import assert from 'node:assert/strict';
+import test from 'node:test';
+
+import { deedsOf, HOUR_MS, minutesOf, seriesOf } from '../../../node/web/pages/network/figures.js';
+import { membersOf, ringOf, verdictOf } from '../../../node/web/pages/network/members.js';
+
+const NAMES = ['north', 'east', 'south', 'west'];
+
+function status({ validators = NAMES, need = 3, away = [], abstaining = [], heights = {}, observers = [], ...more } = {}) {
+  const voters = validators.filter((name) => ![...away, ...abstaining].includes(name));
+  const peers = [...observers, ...validators].filter((name) => name !== 'north')
+    .map((name) => ({ name, connected: !away.includes(name), height: observers.includes(name) ? null : heights[name] ?? 80 }));
+  return { member: 'north', height: 80, primary: 'east', ready: true, validators, voters, peers, quorum: { have: voters.length, need }, ...more };
+}
+const states = (members) => Object.fromEntries(members.map(({ name, state }) => [name, state]));
+const twenty = ['north', ...Array.from({ length: 19 }, (_, i) => `member-${i}`)];
+
+for (const [why, given, kind, spare] of [
+  ['four of four under PBFT', {}, 'works', 1],
+  ['three of four', { away: ['west'] }, 'last', 0],
+  ['three of four, and the fourth is connected without voting', { abstaining: ['west'] }, 'last', 0],
+  ['two of four', { away: ['west', 'east'], ready: false }, 'stopped', -1],
+  ['a dead observer', { observers: ['audit'], away: ['audit'] }, 'works', 1],
+  ['three of three under Raft', { validators: NAMES.slice(0, 3), need: 2 }, 'works', 1],
+  ['one member', { validators: ['north'], need: 1 }, 'alone', 0],
+  ['eighteen of twenty', { validators: twenty, need: 14, away: twenty.slice(-2) }, 'works', 4],
+  ['a quorum, and a full disk', { ready: false }, 'notReady', 1],
+]) {
+  test(`the verdict for ${why}`, () => {
+    const verdict = verdictOf(status(given));
+    assert.deepEqual([verdict.kind, verdict.spare], [kind, spare]);
+  });
+}
+
+test('the own member comes first, and observers last', () => {
+  const members = membersOf(status({ observers: ['audit'], away: ['west'], abstaining: ['south'], heights: { east: 70 } }));
+  assert.deepEqual(Object.entries(states(members)), [['north', 'well'], ['east', 'behind'], ['south', 'abstains'], ['west', 'silent'], ['audit', 'well']]);
+});
+
+test('one member that reports a great height does not put the others behind, and most members do', () => {
+  assert.deepEqual(new Set(Object.values(states(membersOf(status({ heights: { west: 1e9 } }))))), new Set(['well']));
+  assert.equal(states(membersOf(status({ height: 10 }))).north, 'behind');
+});
+
+test('nobody leads who is away, or who has no quorum', () => {
+  const leaders = (given) => membersOf(status(given)).filter(({ leads }) => leads).map(({ name }) => name);
+  assert.deepEqual([{}, { away: ['east'] }, { away: ['south', 'west'] }].map(leaders), [['east'], [], []]);
+});
+
+test('if the own node is silent, nothing is known of the others', () => {
+  const members = membersOf(status(), true);
+  assert.deepEqual(states(members), { north: 'silent', east: 'unknown', south: 'unknown', west: 'unknown' });
+  assert.ok(!members.some(({ leads }) => leads));
+});
+
+test('each member has a place of its own inside the map', () => {
+  for (let count = 1; count <= 8; count += 1) {
+    const places = ringOf(count);
+    assert.equal(new Set(places.map(({ x, y }) => `${x} ${y}`)).size, count);
+    assert.ok(places.flatMap(Object.values).every((share) => share >= 0 && share <= 100));
+  }
+});
+
+test('calls of one kind are counted together, and refusals come first', () => {
+  const calls = [['access.request', 1, 0], ['access.request/2', 2, 1]].map(([method, done, refused]) => ({ method, member: 'south', done, refused }));
+  assert.deepEqual(deedsOf(calls).map(({ method, isRefused, count }) => [method, isRefused, count]), [['access.request', true, 1], ['access.request', false, 3]]);
+});
+
+test('a plot has gaps where the node was paused, and spans five minutes to an hour', () => {
+  const now = 100 * HOUR_MS;
+  const samples = [now - 20_000, now].map((time) => ({ time_ms: time, calls: 2, commit_ms: null, lag: 0 }));
+  const since = (ms) => seriesOf({ started_ms: now - ms, now_ms: now, interval_ms: 10_000, samples }, 'calls');
+  assert.deepEqual(since(20_000).values.slice(-4), [null, 2, null, 2]);
+  assert.deepEqual([20_000, 600_000, 9 * HOUR_MS].map((ms) => since(ms).times.length), [31, 61, 361]);
+});
+
+test('the table sums the calls of a minute, and keeps its highest time and lag', () => {
+  const samples = [[0, 1, 30, 0], [10_000, 2, null, 4], [60_000, 0, null, 0]].map(([time, calls, commit, lag]) => ({ time_ms: time, calls, commit_ms: commit, lag }));
+  assert.deepEqual(minutesOf(samples).map(Object.values), [[60_000, 0, null, 0], [0, 3, 30, 4]]);
+});
