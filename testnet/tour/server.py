@@ -11,6 +11,8 @@ import os
 import signal
 import sys
 import threading
+import time
+from contextlib import suppress
 from hmac import compare_digest
 from pathlib import Path
 
@@ -23,7 +25,7 @@ from caretrace.keys.private_file import write_private
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from cli.web import Exchange, Relay, RelayRequest, relayed_answers
 from node.config import Home
-from testnet.cluster import HOST, NodePlace, load_cluster
+from testnet.cluster import HOST, ClusterError, NodePlace, load_cluster
 from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, VISITOR, Character
 from testnet.tour.process import TOUR_PORTS, address_file
 from testnet.tour.state import WEEK, Tour
@@ -37,7 +39,7 @@ _FOLDERS = (f"{_WEB}/", "/node/web/")
 _MEDIA_TYPES = {".css": "text/css", ".html": "text/html", ".js": "text/javascript", ".svg": "image/svg+xml"}
 _POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; "
-    "form-action 'none'; require-trusted-types-for 'script'; trusted-types caretrace lit-html"
+    "form-action 'none'; require-trusted-types-for 'script'; trusted-types lit-html caretrace"
 )
 _SIGNED_HEADERS = ("Signature", "Signature-Input", "Content-Digest", PROTOCOL_HEADER)
 _TIMEOUT_S = 30.0
@@ -196,7 +198,8 @@ def _open_servers(tour: Tour, first_port: int) -> list[Relay]:
         try:
             return _listen(tour, list(range(first_port, first_port + TOUR_PORTS)))
         except OSError as error:
-            sys.exit(f"cannot listen on {TOUR_PORTS} ports from {first_port} on: {error.strerror}; change --tour-port")
+            words = f"cannot listen on {TOUR_PORTS} ports from {first_port} on: {error.strerror}; change --tour-port"
+            raise ClusterError(words) from None
     try:
         return _listen(tour, tour.state.ports or [0] * TOUR_PORTS)
     except OSError:
@@ -212,15 +215,19 @@ def main(folder: Path, first_port: int) -> None:
     tour.save()
     for server in servers:
         threading.Thread(target=server.serve_forever, daemon=True).start()
-    ending = threading.Event()
-    signal.signal(signal.SIGTERM, lambda *_: ending.set())
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     write_private(address_file(cluster), f"{servers[0].origin}/#{tour.state.code}".encode(), replace=True)
-    while not ending.wait(_LOOK_S) and address_file(cluster).exists():
-        pass
+    with suppress(KeyboardInterrupt):
+        while address_file(cluster).exists():
+            time.sleep(_LOOK_S)
+    signal.signal(signal.SIGTERM, lambda *_: None)
     with tour.cast.uninterrupted:
         # This also ends the commands of the week. Nodes have process groups of their own.
         os.killpg(os.getpid(), signal.SIGKILL)
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), int(sys.argv[2]))
+    try:
+        main(Path(sys.argv[1]), int(sys.argv[2]))
+    except ClusterError as failure:
+        sys.exit(failure.message)  # The command that waits shows the last line of the log.

@@ -12,7 +12,7 @@ from msgspec import Struct, field
 
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.private_file import write_private
-from testnet.cluster import Cluster
+from testnet.cluster import Cluster, ClusterError
 from testnet.tour.cast import PATIENT, Cast
 from testnet.tour.process import tour_folder
 from testnet.tour.steps import STEPS, Event
@@ -55,13 +55,16 @@ class Tour:
         """Continue from the stored state, if there is one.
 
         Raises:
-            DecodeError: the file is damaged.
+            ClusterError: the file is damaged.
         """
         self.cast = Cast(cluster)
         self._file = tour_folder(cluster) / "state.json"
-        self.state = (
-            msgspec.json.decode(self._file.read_bytes(), type=TourState) if self._file.exists() else TourState()
-        )
+        try:
+            self.state = msgspec.json.decode(self._file.read_bytes(), type=TourState)
+        except FileNotFoundError:
+            self.state = TourState()
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            raise ClusterError(f"{self._file} is damaged; remove it") from None
         self._lock = threading.Lock()
         self._running: str | None = None
 
@@ -87,6 +90,7 @@ class Tour:
             if self._running:
                 return False
             if name != WEEK:
+                self.state.steps.pop(name, None)  # The newest step is the last.
                 self.state.steps[name] = Outcome()
             self._running = name
         threading.Thread(target=self._run, args=(name,), daemon=True).start()

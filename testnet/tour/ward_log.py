@@ -29,8 +29,8 @@ class _Inpatient(NamedTuple):
     born: str
     street: str
     department: str
-    admitted: int
-    discharged: int
+    stay: tuple[int, int]
+    """How many days ago it began and ended."""
 
 
 _WARD, _MATERNITY = "Ward 3", "Maternity"
@@ -44,12 +44,12 @@ _STAFF = (
     _CURIOUS,
 )
 _PATIENTS = (
-    _Inpatient(PATIENT_NUMBER, "Ives Dummett", "1961-06-03", _CURIOUS.street, _WARD, ADMITTED, DISCHARGED),
-    _Inpatient("1002", "Karl Roth", "1948-02-11", "7 Station Road", _WARD, 7, 4),
-    _Inpatient("1003", "Yusuf Demir", "1955-09-27", "22 Linden Avenue", _WARD, 5, 1),
-    _Inpatient("1004", "Greta Holm", "1939-12-05", "1 Harbour View", _WARD, 3, 1),
-    _Inpatient("1005", "Mei Tanaka", "1994-04-18", "60 Park Row", _MATERNITY, 7, 4),
-    _Inpatient("1006", "Sara Novotny", "1990-08-30", "14 Meadow Drive", _MATERNITY, 4, 1),
+    _Inpatient(PATIENT_NUMBER, "Ives Dummett", "1961-06-03", _CURIOUS.street, _WARD, (ADMITTED, DISCHARGED)),
+    _Inpatient("1002", "Karl Roth", "1948-02-11", "7 Station Road", _WARD, (7, 4)),
+    _Inpatient("1003", "Yusuf Demir", "1955-09-27", "22 Linden Avenue", _WARD, (5, 1)),
+    _Inpatient("1004", "Greta Holm", "1939-12-05", "1 Harbour View", _WARD, (3, 1)),
+    _Inpatient("1005", "Mei Tanaka", "1994-04-18", "60 Park Row", _MATERNITY, (7, 4)),
+    _Inpatient("1006", "Sara Novotny", "1990-08-30", "14 Meadow Drive", _MATERNITY, (4, 1)),
 )
 _TASKS = {"Physician": "Ward round", "Nurse": "Medicines", "Midwife": "Notes"}
 # Days ago, hour, minute, and what she has opened.
@@ -71,7 +71,7 @@ def tables(today: date) -> dict[str, str]:
     staff = [(each.login, *each.name.split(), each.born, each.department, each.street, *_TOWN) for each in _STAFF]
     patients = [(each.number, *each.name.split(), each.born, each.street, *_TOWN) for each in _PATIENTS]
     stays = [
-        (each.number, moment(today, each.admitted, 7), moment(today, each.discharged, 11), each.department)
+        (each.number, moment(today, each.stay[0], 7), moment(today, each.stay[1], 11), each.department)
         for each in _PATIENTS
     ]
     return {
@@ -84,7 +84,7 @@ def tables(today: date) -> dict[str, str]:
 def _rounds(today: date) -> Iterator[tuple[str, ...]]:
     for bed, patient in enumerate(_PATIENTS):
         team = [each for each in _STAFF if each.department == patient.department]
-        for days_ago in range(patient.discharged, patient.admitted + 1):
+        for days_ago in range(patient.stay[1], patient.stay[0] + 1):
             for turn, employee in enumerate(team):
                 yield _line(
                     moment(today, days_ago, 8 + turn, 7 * bed + 4), patient.number, employee, _TASKS[employee.role]

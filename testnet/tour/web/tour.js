@@ -14,7 +14,7 @@ let tour = null;
 /** Why the last request has failed. */
 let trouble = '';
 let stage = 'network';
-/** The step whose button was pressed last in this window. It is unfolded. */
+/** The newest step. It is unfolded. */
 let current = '';
 /** @type {Record<string, HTMLIFrameElement>} */
 let screens = {};
@@ -50,6 +50,7 @@ async function refresh() {
     /** @type {Tour} */
     const now = await (await getOpen('/tour')).json();
     if (turn !== asked) return;
+    current = Object.keys(now.steps).findLast((name) => STEPS.includes(name)) ?? '';
     if (tour?.running && !now.running && stage === 'screens') loadScreens(now);
     [tour, trouble] = [now, ''];
     // The week has not begun, or a restart has interrupted it. A chapter that has failed waits for its button.
@@ -133,7 +134,7 @@ function eventLine({ kind, height, facts }) {
 function step(now, name) {
   const [state, outcome] = [stateOf(now, name), now.steps[name]];
   const isNext = nextStep(now) === name && !now.running;
-  const isOpen = name === current || state === 'running';
+  const isOpen = name === current;
   const places = { hospital: hospital(now.hospitals[now.hospitals.length - 1].name) };
   return html`<li id="step-${name}" data-state=${state} aria-current=${isOpen ? 'step' : omitted}>
     <h3 id="title-${name}">${words(`tour.step.${name}`, places)}</h3>
