@@ -77,6 +77,7 @@ class PatientMatch(Struct, kw_only=True):
     number: str | None
     address: str | None
     exact: bool
+    sex: Omittable[str] = UNSET
 
 
 class PatientMatches(Struct, kw_only=True):

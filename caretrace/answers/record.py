@@ -51,11 +51,15 @@ class RecordPage(Struct, kw_only=True):
 
 
 class CategoryCount(Struct, kw_only=True):
-    """How many current records a category has, and how many of them wait for a clinician's release."""
+    """How many current records a category has, and how many of them wait for a clinician's release.
+
+    ``paperwork`` counts the bills and questionnaires that a clinician's summary leaves closed.
+    """
 
     category: str
     count: int
     waiting: int
+    paperwork: Omittable[int] = UNSET
 
 
 class OverviewRecord(Struct, kw_only=True):

@@ -282,9 +282,10 @@ class NameSearch(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PatientsToName(msgspec.Struct, forbid_unknown_fields=True):
-    """The DIDs of the patients whose names somebody wants."""
+    """The DIDs of the patients whose names somebody wants. ``details`` asks for sex and hospital number too."""
 
     patients: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=PATIENTS_MAX)]
+    details: bool = False
 
 
 class NameToForget(msgspec.Struct, forbid_unknown_fields=True):
@@ -445,14 +446,16 @@ class PatientNameRoutes:
     )
     async def show(self, request: Request) -> PatientMatches:
         """The names and birth dates of ``patients``, as far as they are known and the caller may learn them."""
-        dids = [person(each, "patients") for each in (await read_body(request, PatientsToName)).patients]
+        wanted = await read_body(request, PatientsToName)
+        dids = [person(each, "patients") for each in wanted.patients]
         asked: Asked | None = request.scope.get("asked")
         own = [each for each in dids if asked is None or asked.is_close(each)]
         found, silent = await self._search.names_of(own, None)
         if asked and self._is_own_clinician(asked):
             others, silent = await self._search.names_of([each for each in dids if each not in own], asked.caller.did)
-            found += others
-        return PatientMatches(patients=[_show_match(replace(each, address="")) for each in found], unanswered=silent)
+            found += await self._search.with_details(others, asked.caller.did) if wanted.details else others
+        shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
+        return PatientMatches(patients=shown, unanswered=silent)
 
     def _is_own_clinician(self, asked: Asked) -> bool:
         who = asked.caller.person

@@ -7,7 +7,7 @@
 
 import logging
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager
 from dataclasses import replace
 from datetime import date
@@ -100,6 +100,7 @@ from node.contracts.record_state import load_versions
 from node.execution.includable import Rejection
 from node.fhir.elements import FhirError
 from node.fhir.facts import NO_FACTS, Facts
+from node.fhir.relevance import Relevance
 from node.fhir.search import FILED_BY
 from node.fhir.topics import GENETICS
 from node.member.custodian import outcome_of
@@ -114,7 +115,7 @@ from node.records.labels import LabelError, LabelKeyError
 from node.records.misfiled import Mixup, MixupReview
 from node.records.patient_check import is_about_another
 from node.records.record_identity import How, Pairing
-from node.records.record_search import FOUND_MAX, SearchRequest
+from node.records.record_search import FOUND_MAX, RelevanceRequest, SearchRequest
 from node.vault.errors import VaultError, VaultUnreachableError
 from node.views.record import list_corrections, list_erasures, show_correction, show_erasure, show_record
 from node.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX, chain, show_id
@@ -274,6 +275,10 @@ SUMMARY_COUNTS |= {"imaging": 8, "procedure": 64, "device": 32, "immunization": 
 """How many records of each category a summary opens at most. Every record that is opened is a line in the trail."""
 _SORTED_TYPES = {"medication": "MedicationRequest", "laboratory": "Observation", "vital-signs": "Observation"}
 """The type of record in each category that custodians can sort by date."""
+_CHECKED_COUNTS = {"laboratory": 640, "note": 128, "document": 256}
+"""The custodians look for paperwork and lasting facts among so many of the newest records: ``FOUND_MAX`` in all."""
+_LASTING_MAX = 16
+"""The blood group of some patients is tested every week. That must not crowd out their newest results."""
 _UNDATED = 10_000
 
 
@@ -283,7 +288,8 @@ async def _show_overview(
     """Count a patient's current records by category. They are given as in a list, the newest first.
 
     ``listed`` is a category or ``summary``. These ``records`` are named, with only what a reader needs to open them.
-    The ledger knows only their years. For a practitioner, the ``reader``, the custodians sort them by date.
+    The ledger knows only their years. For a practitioner, the ``reader``, the custodians sort them by date,
+    and tell their relevance.
     """
     kinds = defaultdict[str, list[Record]](list)
     for each in records:
@@ -294,10 +300,16 @@ async def _show_overview(
             same.sort(key=lambda each: -_year(each))
             if reader and kind in _SORTED_TYPES and listed in ("summary", kind) and len(same) > SUMMARY_COUNTS[kind]:
                 nursery.start_soon(_sort_by_date, services, patient, reader, kind, same)
-    summary = [each for kind, most in SUMMARY_COUNTS.items() for each in kinds.get(kind, [])[:most]]
+    relevances = await _relevances(services, patient, reader, kinds) if reader and listed == "summary" else {}
+    summary = [each for kind in SUMMARY_COUNTS for each in _for_summary(kind, kinds.get(kind, []), relevances)]
     return RecordOverview(
         kinds=[
-            CategoryCount(category=kind, count=len(same), waiting=sum(bool(each.waits_until) for each in same))
+            CategoryCount(
+                category=kind,
+                count=len(same),
+                waiting=sum(bool(each.waits_until) for each in same),
+                paperwork=sum(relevances.get(each.record) == "paperwork" for each in same) or UNSET,
+            )
             for kind, same in kinds.items()
         ],
         custodians=sorted({each.present_custodian for each in records}),
@@ -314,6 +326,28 @@ async def _show_overview(
             for each in (summary if listed == "summary" else kinds.get(listed, []))
         ],
     )
+
+
+async def _relevances(
+    services: Services, patient: bytes, reader: bytes, kinds: Mapping[str, Sequence[Record]]
+) -> dict[str, Relevance]:
+    checked = (each.record for kind, most in _CHECKED_COUNTS.items() for each in kinds.get(kind, [])[:most])
+    request = RelevanceRequest(
+        patient, reader, services.ledger.head.header.height, tuple(map(IdKind.RECORD.parse, checked))
+    )
+    return {IdKind.RECORD.id(raw): each for raw, each in (await services.catalogue.relevances(request)).items()}
+
+
+def _for_summary(category: str, same: Sequence[Record], relevances: Mapping[str, Relevance]) -> list[Record]:
+    """Return the records of a category that a summary opens: lasting facts, then the newest, and no paperwork."""
+    wanted = [each for each in same[: _CHECKED_COUNTS.get(category)] if relevances.get(each.record) != "paperwork"]
+    lasting = {*islice((each.record for each in wanted if relevances.get(each.record) == "lasting"), _LASTING_MAX)}
+    most = SUMMARY_COUNTS[category]
+    if category == "laboratory" and same:
+        # Results of earlier years are not worth the reads that the questionnaires have saved.
+        since = min(map(_year, same[:most]))
+        wanted = [each for each in wanted if each.record in lasting or _year(each) >= since]
+    return sorted(wanted, key=lambda each: each.record not in lasting)[:most]
 
 
 def _year(record: Record) -> int:

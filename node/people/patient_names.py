@@ -36,11 +36,13 @@ from node.contracts.people import LINKS, LinkEntry, has_enrolled
 from node.contracts.signers import load_signing_keys, validity
 from node.contracts.treatment import TREATING
 from node.fhir.people import (
+    SEXES,
     TEXT_MAX,
     Demographics,
     Traits,
     birth_dates,
     distance,
+    is_of_state,
     is_placeholder,
     number_to_show,
     one_line,
@@ -872,7 +874,7 @@ class Query(Value, frozen=True):
 
 
 class Match(msgspec.Struct, frozen=True, kw_only=True):
-    """A patient as a hospital knows them. Other hospitals state no number and no address."""
+    """A patient as a hospital knows them. Other hospitals state no address, and number and sex only on request."""
 
     did: bytes | None
     member: str
@@ -881,6 +883,7 @@ class Match(msgspec.Struct, frozen=True, kw_only=True):
     is_exact: bool = True
     number: str = ""
     address: str = ""
+    sex: str = ""
 
 
 class EmergencyFiles(Protocol):
@@ -916,6 +919,11 @@ _Named = tuple[Bytes32, Text, Text, bool]
 _Answer = Annotated[tuple[_Named, ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
 NAMES_SERVICE: PeerService[_Request, _Answer] = PeerService(
     "custody.names", Form(_Request, 8192), Form(_Answer, PATIENTS_MAX * 2048), REQUEST_TIMEOUT_S, lambda _: None
+)
+_Details = Annotated[tuple[tuple[Bytes32, Text, Text], ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
+"""The DID, sex and hospital number of each patient."""
+DETAILS_SERVICE: PeerService[_Request, _Details] = PeerService(
+    "custody.details", Form(_Request, 8192), Form(_Details, PATIENTS_MAX * 2048), REQUEST_TIMEOUT_S, lambda _: None
 )
 
 
@@ -1031,6 +1039,7 @@ class PatientSearch:
             is_exact=is_exact,
             number=patient.number,
             address=person.address,
+            sex=person.sex,
         )
 
     async def names_of(self, patients: Sequence[bytes], who: bytes | None) -> tuple[list[Match], list[str]]:
@@ -1058,6 +1067,22 @@ class PatientSearch:
             {to: _Request(who, height, "", "", tuple(dids)) for to, dids in wanted.items()}
         )
         return _once([*found, *lately.values(), *(each for each in others if each.did in treated)]), silent
+
+    async def with_details(self, matches: Sequence[Match], who: bytes) -> list[Match]:
+        """Add sex and number to the matches of other hospitals, as far as these tell them to a clinician."""
+        height, known = self._context.ledger.head.header.height, dict[tuple[str, bytes | None], tuple[str, str]]()
+
+        async def ask(member: str) -> None:
+            dids = tuple(each.did for each in matches if each.did and each.member == member)
+            answer = await DETAILS_SERVICE.ask(self._context.peers, member, _Request(who, height, "", "", dids))
+            for did, sex, number in answer or ():
+                known[member, did] = sex if sex in SEXES else "", one_line(number)
+
+        async with trio.open_nursery() as nursery:
+            for member in {each.member for each in matches} - {self._context.member}:
+                nursery.start_soon(ask, member)
+        told = ((each, known.get((each.member, each.did), (each.sex, each.number))) for each in matches)
+        return [replace(each, sex=sex, number=number) for each, (sex, number) in told]
 
     def _own(self, patients: Iterable[bytes]) -> list[Match]:
         return [self._match(each) for each in map(self.names.by_did, patients) if each and each.person.name]
@@ -1137,17 +1162,35 @@ class PatientSearch:
                 pass
         return has_all()
 
-    @NAMES_SERVICE.handler
-    async def on_request(self, peer: str, request: _Request) -> _Answer:
-        """Answer for a clinician of the asking member. Answer None if this node cannot, or may not."""
+    async def _is_peers_clinician(self, peer: str, request: _Request) -> bool:
         # A node that is behind can still answer for a practitioner whom it knows.
         if request.patients or PEOPLE.get(self._context.state, request.practitioner) is None:
             await self._context.catch_up(request.height)
         state = self._context.state
         person = PEOPLE.get(state, request.practitioner)
         # Attack: a member asks in the name of another hospital's practitioner, or of a researcher.
-        is_fit = isinstance(person, Practitioner) and acts_for(peer, person.member, state) and is_clinician(person)
-        if is_fit and isinstance(person, Practitioner) and not validity(person, self._context.wall_ms() // 1000, state):
+        if not isinstance(person, Practitioner) or not acts_for(peer, person.member, state):
+            return False
+        return is_clinician(person) and not validity(person, self._context.wall_ms() // 1000, state)
+
+    @DETAILS_SERVICE.handler
+    async def on_details_request(self, peer: str, request: _Request) -> _Details:
+        """Tell sex and number of the patients whom a clinician of the asking member treats."""
+        if not await self._is_peers_clinician(peer, request):
+            return None
+        try:
+            found = await in_thread(lambda: self._own(self._treated(request.practitioner, request.patients)))
+        except VaultError as error:
+            log.error("a question of %s about patients' numbers cannot be answered: %s", peer, error)
+            return None
+        return tuple(
+            (each.did, each.sex, "" if is_of_state(each.number) else each.number) for each in found if each.did
+        )
+
+    @NAMES_SERVICE.handler
+    async def on_request(self, peer: str, request: _Request) -> _Answer:
+        """Answer for a clinician of the asking member. Answer None if this node cannot, or may not."""
+        if await self._is_peers_clinician(peer, request):
             try:
                 found = await self._answer(peer, request)
                 if found is not None:

@@ -1,13 +1,16 @@
 """Searches a patient's list of records, and notes each look on the ledger (docs/spec/records.md, Searches).
 
 The ledger knows only categories and years. The custodian also tells a record's FHIR type and dates, but only of records
-that the reader may read, and only after the ledger shows that they have looked at the list. It tells nothing else: a
+that the reader may read, and only after the ledger shows that they have looked at the list. It tells no codes: a
 search by code opens the records, so that each one is in the patient's trail. A record of another type is in the answer
 if it may hold facts of the wanted type, so that the reader learns what was not searched.
+
+For a chart, it tells on the same terms which records are paperwork, and which have lasting facts.
 """
 
 import heapq
 import logging
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -43,6 +46,7 @@ from node.contracts.signers import validity
 from node.fhir.elements import R4_TYPES, FhirError
 from node.fhir.file_formats import UNREADABLE, resource_in_pieces
 from node.fhir.file_text import PDF
+from node.fhir.relevance import Relevance, relevance_of
 from node.fhir.search import (
     ADDED,
     DATES,
@@ -106,12 +110,31 @@ class Found(Value, frozen=True):
 SEARCH_ANSWER: Form[tuple[Found, ...] | None] = Form(tuple[Found, ...] | None, FOUND_MAX * 128)
 
 
+class RelevanceRequest(Value, frozen=True):
+    """Asks for the relevance of some records that a reader may read."""
+
+    patient: Bytes32
+    reader: Bytes32
+    height: Uint
+    records: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
+
+
+_Relevances = tuple[tuple[Bytes32, Relevance], ...] | None
+
+
 # --- Searches ---------------------------------------------------------------------------------------------------------
 
 
 REQUEST_TIMEOUT_S = 10.0
 SEARCH_SERVICE: PeerService[SearchRequest, tuple[Found, ...] | None] = PeerService(
     "custody.search", Form(SearchRequest, 128 * 1024), SEARCH_ANSWER, REQUEST_TIMEOUT_S, lambda _: None
+)
+RELEVANCE_SERVICE: PeerService[RelevanceRequest, _Relevances] = PeerService(
+    "custody.relevance",
+    Form(RelevanceRequest, 64 * 1024),
+    Form(_Relevances, FOUND_MAX * 64),
+    REQUEST_TIMEOUT_S / 2,  # In an emergency, the medicines wait for the answer.
+    lambda _: None,
 )
 FIRST = -(1 << 50)
 """The position of a letter that may hold facts of the wanted type, so that the first page names it."""
@@ -142,6 +165,7 @@ class _Line:
     kind: str | None = None
     dates: Dates | None = None
     unsearched: frozenset[str] = frozenset()
+    relevance: Relevance | None = None
 
 
 class Catalogue:
@@ -201,15 +225,63 @@ class Catalogue:
         except FhirError as error:
             log.warning("%s sent a malformed search: %s", peer, error)
             return None
-        is_ready = request.kind in DATES and await self._context.catch_up(request.height)
-        reader = PEOPLE.get(self._context.state, request.reader)
-        if not is_ready or reader is None or not acts_for(peer, reader.member, self._context.state):
+        if request.kind not in DATES or not await self._is_readers_member(peer, request):
             return None
         found = await in_thread(self._own, request, timing, reads_only=True)
         # Attack: a member learns the dates of records, and the patient's trail does not show that anybody has looked.
         return tuple(found) if found is not None and await self._is_noted(request) else None
 
-    async def _is_noted(self, request: SearchRequest) -> bool:
+    async def relevances(self, request: RelevanceRequest) -> dict[bytes, Relevance]:
+        """Ask the custodians of some records. Those of a custodian that does not answer have no relevance."""
+        state, found = self._context.state, dict[bytes, Relevance]()
+        by_member = defaultdict[str, list[bytes]](list)
+        for record in request.records:
+            by_member[present_name(self._entry(record).custodian, state)].append(record)
+
+        async def ask(member: str) -> None:
+            its = msgspec.structs.replace(request, records=tuple(by_member[member]))
+            if member == self._context.member:
+                answer = await in_thread(self._own_relevances, its, reads_only=True)
+            else:
+                answer = await RELEVANCE_SERVICE.ask(self._context.peers, member, its)
+            # Attack: a custodian keeps the records of another hospital out of the chart.
+            told = dict(answer or ())
+            found.update({record: told[record] for record in its.records if record in told})
+
+        async with trio.open_nursery() as nursery:
+            for member in by_member:
+                nursery.start_soon(ask, member)
+        return found
+
+    @RELEVANCE_SERVICE.handler
+    async def on_relevance_request(self, peer: str, request: RelevanceRequest) -> _Relevances:
+        """Answer the member whose practitioner opens a chart. Answer None if this node cannot tell."""
+        if not await self._is_readers_member(peer, request) or not await self._is_noted(request):
+            return None
+        return await in_thread(self._own_relevances, request, reads_only=True)
+
+    def _own_relevances(self, request: RelevanceRequest) -> _Relevances:
+        """Return the relevance of this member's records; None if it cannot open them now. This blocks on the vault."""
+        named, names = frozenset(request.records), all_names(self._context.member, self._context.state)
+        lines = [each for each in self._lines_of(request.patient) if each.record in named and each.custodian in names]
+        is_offered, known = self._offer(request), self._held.knowledge().known
+        try:
+            for line in lines:
+                if line.kind is None and is_offered(line.record, lambda _: None):
+                    self._read(line, show_time_ms(line.added_ms))
+            return tuple(
+                (each.record, each.relevance) for each in lines if each.relevance and is_offered(each.record, known)
+            )
+        except (SealError, VaultUnreachableError) as error:
+            log.error("records cannot be chosen for a chart: %s", error)
+            return None
+
+    async def _is_readers_member(self, peer: str, request: SearchRequest | RelevanceRequest) -> bool:
+        is_ready = await self._context.catch_up(request.height)
+        reader = PEOPLE.get(self._context.state, request.reader)
+        return is_ready and reader is not None and acts_for(peer, reader.member, self._context.state)
+
+    async def _is_noted(self, request: SearchRequest | RelevanceRequest) -> bool:
         """Wait until the ledger says that the reader has looked at the patient's list today."""
         return await wait_until_noted(
             self._context.ledger,
@@ -293,17 +365,18 @@ class Catalogue:
                 if position is not None:
                     yield position, line.name, line
 
-    def _offer(self, request: SearchRequest) -> Callable[[bytes, _Knowledge], bool]:
+    def _offer(self, request: SearchRequest | RelevanceRequest) -> Callable[[bytes, _Knowledge], bool]:
         """Return a function that tells whether a record is current, and the reader may read it by what is known."""
         state, now_ms = self._context.state, self._context.wall_ms()
         reader = PEOPLE.get(state, request.reader)
         if not isinstance(reader, Practitioner) or validity(reader, now_ms // 1000, state):
             return lambda _record, _known: False
         treatment = Treatment(state, request.reader, reader, request.patient, now_ms)
+        has_all_versions = isinstance(request, SearchRequest) and request.kind == DOCUMENT
 
         def is_offered(record: bytes, known: _Knowledge) -> bool:
             holders = load_holders(state, record, self._entry(record))
-            is_current = request.kind == DOCUMENT or load_versions(state, record)[-1] == record
+            is_current = has_all_versions or load_versions(state, record)[-1] == record
             is_served = holders.requested_ms is None and bool(serving_members(state, holders))
             return is_current and is_served and treatment.covers(record, known(record))
 
@@ -366,6 +439,7 @@ class Catalogue:
         stated = str(resource["resourceType"]) if resource and is_resource else ""
         line.dates = dates_of(resource, stated, added) if resource and stated in DATES else None
         line.unsearched = unsearched_kinds(resource, line.categories)
+        line.relevance = relevance_of(resource) if resource and is_resource else None
         line.kind = stated if stated in R4_TYPES else ""
         return True
 

@@ -278,6 +278,29 @@ async def test_another_hospital_tells_a_name_only_to_who_treats_the_patient(hosp
     assert sorted(each.patient for each in hospitals.notes("north")) == sorted([did(OTTO), did(TWIN)])
 
 
+async def test_another_hospital_tells_sex_and_its_own_number_only_to_who_treats_the_patient(
+    hospitals: Hospitals,
+) -> None:
+    own, of_state = "http://north.example/mrn|4712", "http://hl7.org/fhir/sid/us-ssn|999-10-8283"
+    async with hospitals.desk() as desk:
+        for who, given, number in ((OTTO, "Otto", own), (TWIN, "Bert", of_state)):
+            known = {"name": [{"given": [given], "family": "Weiß"}], "birthDate": "1951-02-09", "gender": "male"}
+            query = {"patient": did(who), "number": [number], "keep": "true"}
+            await desk.client.post("/v1/patient-numbers", params=query, json={"people": [known]})
+
+    async def seen(patient: Actor, *, details: bool = True) -> tuple[Any, Any]:
+        (found,) = (await hospitals.ask(BEN, "/show", "south", patients=[did(patient)], details=details))["patients"]
+        return found.get("sex"), found["number"]
+
+    await hospitals.ask(BEN, "/find", "south", everywhere=True, **CARD)
+    only_found = await seen(OTTO)
+    for patient in (OTTO, TWIN):
+        hospitals.chain.grant(patient, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
+
+    assert only_found == await seen(OTTO, details=False) == (None, None)
+    assert (await seen(OTTO), await seen(TWIN)) == (("male", own), ("male", None))
+
+
 async def test_an_overview_counts_only_readable_records_and_its_summary_takes_the_newest(
     hospitals: Hospitals, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -318,6 +341,46 @@ async def test_a_summary_takes_the_newest_results_of_a_year_also_if_they_were_ad
     hospitals.chain.close()
 
     assert [made[each["record"]] for each in summary.json()["records"]] == [9, 8, 7, 5]
+
+
+def result(code: str, category: str = "laboratory") -> dict[str, Any]:
+    coded = {"code": {"coding": [{"code": code}]}, "category": [{"coding": [{"code": category}]}]}
+    return {"resourceType": "Observation", "status": "final", **coded}
+
+
+@pytest.mark.parametrize(("reader", "at"), [(ANA, "north"), (BEN, "south")])
+async def test_a_summary_has_old_alerts_and_the_blood_group_but_no_bills_or_questionnaires(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reader: Actor, at: str
+) -> None:
+    for category in ("laboratory", "document"):
+        monkeypatch.setitem(SUMMARY_COUNTS, category, 2)
+    (tmp_path / "2").mkdir()
+    hospitals, made = Hospitals(tmp_path / "2", version=2), {}
+    hospitals.chain.grant(OTTO, provision(practitioners=(reader.key,), purposes=("TREAT",)))
+    records = {
+        "blood group": ("laboratory", 2012, result("882-1")),
+        "old potassium": ("laboratory", 2020, result("2823-3")),
+        "potassium": ("laboratory", 2023, result("2823-3")),
+        "income": ("laboratory", 2024, result("63586-2")),
+        "mood": ("note", 2024, result("1234-5", "survey")),
+        "pregnancy": ("note", 2024, result("82810-3", "survey")),
+        "alert": ("document", 2012, {"resourceType": "Flag", "status": "active", "code": {"text": "MRSA"}}),
+        "old plan": ("document", 2020, {"resourceType": "CarePlan"}),
+        "plan": ("document", 2023, {"resourceType": "CarePlan"}),
+        "bill": ("document", 2024, {"resourceType": "Claim"}),
+    }
+    async with hospitals.desk() as desk:
+        for name, (category, year, resource) in records.items():
+            query = {"patient": did(OTTO), "category": category, "year": year}
+            dated = resource | {"effectiveDateTime": str(year)} if "category" in resource else resource
+            made[(await desk.client.post("/v1/records", params=query, json=dated)).json()["record"]] = name
+    async with letting_people_in(services_of(hospitals.nodes[at], hospitals.chain), tmp_path / "s") as client:
+        summary = (await client.get(f"/v1/records?patient={did(OTTO)}&overview=summary", auth=By(reader))).json()
+    hospitals.chain.close()
+
+    opened = {made[each["record"]] for each in summary["records"]}
+    assert opened == {"blood group", "potassium", "pregnancy", "alert", "plan"}
+    assert [each["paperwork"] for each in summary["kinds"]] == [1, 1, 1]
 
 
 async def test_lists_show_the_hospitals_number_and_not_a_social_security_number(hospitals: Hospitals) -> None:

@@ -7,10 +7,11 @@ import pytest
 
 from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import encode, parse_typed_id
+from node.contracts.entries import PEOPLE
 from node.gateway import searches
 from node.member.custodian import PeerUnreachableError
 from node.records import record_search
-from node.records.record_search import SEARCH_ANSWER, SearchRequest
+from node.records.record_search import RELEVANCE_SERVICE, SEARCH_ANSWER, RelevanceRequest, SearchRequest
 from tests.support.fhir_gateways import DID, LABORATORY, PIA, Hospital, code_of, observation
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.logged_in import AUDIT, FHIR
@@ -346,6 +347,28 @@ async def test_a_custodian_tells_dates_only_to_the_readers_hospital_once_the_tra
     chain.revoke(PIA, consent)
 
     assert (unnoted, noted, to_another, malformed, await told("south")) == (None, 1, None, None, 0)
+
+
+async def test_a_custodian_names_paperwork_only_to_the_readers_hospital_once_the_trail_shows_the_look(
+    north: Hospital, south: Hospital, chain: LiveChain, nodes: dict[str, MemberNode], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await store(north, result(1, "2025-01-01") | {"code": {"coding": [{"code": "63586-2"}]}})
+    consent = chain.grant(PIA, OF_SOUTH)
+    await south.ask("ito", "GET", f"/Consent?patient={DID['value']}&status=active", 403)
+    reader = parse_did((await south.ask("ito", "GET", "/Practitioner/17"))["identifier"][0]["value"])
+    record = PEOPLE.get(chain.ledger.state, PIA.key).newest_record
+    request = encode(RelevanceRequest(PIA.key, reader, 0, (record,)))
+    monkeypatch.setattr(record_search, "REQUEST_TIMEOUT_S", 0.01)
+
+    async def told(peer: str) -> Any:
+        return RELEVANCE_SERVICE.answer_form.decode(await nodes["north"].catalogue.on_relevance_request(peer, request))
+
+    unnoted = await told("south")
+    await values(south)
+    noted, to_another = await told("south"), await told("west")
+    chain.revoke(PIA, consent)
+
+    assert (unnoted, noted, to_another, await told("south")) == (None, ((record, "paperwork"),), None, ())
 
 
 @pytest.mark.parametrize("query", ["date=ap2025", "date=2025-13", "page=7", "_sort=code", "value-quantity=7"])
