@@ -31,7 +31,9 @@ COVERED = """
     return controls.filter((each) => each.checkVisibility()).filter((each) => {
       const { x, y, width, height } = each.getBoundingClientRect();
       const found = document.elementFromPoint(x + width / 2, y + height / 2);
-      return found && !found.closest('#nav') && !each.contains(found) && !found.contains(each);
+      // A page scrolls under the navigation, and under the banner of a chart.
+      const isUnder = found?.closest('#nav') || (found?.closest('#banner') && !each.closest('#banner') && scrollY);
+      return found && !isUnder && !each.contains(found) && !found.contains(each);
     }).map((each) => each.outerHTML)"""
 BROKEN = """
     const line = [...document.querySelectorAll('#my-code p')].find((each) => each.textContent.includes('…'));
@@ -337,6 +339,9 @@ def break_the_glass(ward: Browser) -> None:
 
 
 def read(ward: Browser, kind: str, title: str) -> None:
+    ward.see("#chart")
+    # After an emergency, the summary is in front of the lists.
+    ward.run("document.querySelector('[data-view=records]')?.click()")
     ward.press(f"[data-kind={kind}] .show")
     ward.see(f"[data-kind={kind}] tbody th", title)
     check(ward)

@@ -112,6 +112,8 @@ def test_a_physician_of_another_hospital_sees_the_allergies_of_an_unconscious_pa
         check(pc)
         released.set()
         until(lambda: pc.run("return document.querySelector('#gaps').hidden"))
+        pc.see("#chart[aria-busy=false]")
+        pc.press("[data-view=records]")
         pc.see("main", "45")
         pc.see("[data-section=allergies] [data-mark=danger]", "Penicillin")
         check(pc)

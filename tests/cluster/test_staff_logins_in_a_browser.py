@@ -1,8 +1,9 @@
 """Desk, physician, nurse and privacy officer work at the gateway's pages, with nothing but the hospital's login."""
 
 import json
+import re
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime
+from datetime import UTC, date, datetime
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +15,7 @@ from tests.support.desk import add_person
 from tests.support.ehr_events import audit_event
 from tests.support.patience import until
 from tests.support.running_network import RunningNetwork, running_network
+from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.cluster
 
@@ -29,6 +31,7 @@ NEWCOMER = """
       const me = await keys.personWith('patient', { signing: random(), sealing: random() });
       return (await codeForDesk(me, network, { member, serviceKey: unhex(key) })).code;
     })().then(done, (error) => done(String(error)));"""
+LAPTOP = (1366, 768)
 IDLE = "const now = Date.now; Date.now = () => now() + 601_000; dispatchEvent(new Event('pointermove'))"
 # The bodies of everything that a page has loaded except its scripts, as sent: HTML, styles, icons, the node's answers.
 LOADED_BYTES = """
@@ -252,25 +255,31 @@ def import_records(network: RunningNetwork, who: str, node: str, *resources: dic
     network.settle()
 
 
-def test_a_physician_finds_an_unconscious_patient_of_another_hospital_and_reads_the_allergies(
+def hard_chart() -> str:
+    """Return a Bundle whose dates are as long ago today as they were on the day for which it was written."""
+    passed = datetime.now(UTC).date() - date(2026, 12, 26)
+    text = (ROOT / "tests" / "cases" / "hard_chart.json").read_text("utf-8")
+    return re.sub(r"2026-\d\d-\d\d", lambda found: str(date.fromisoformat(found[0]) + passed), text)
+
+
+def test_a_physician_finds_an_unconscious_patient_of_another_hospital_and_reads_the_chart(
     network: RunningNetwork, nodes: dict[str, dict[str, str]], pc: Browser, record_property: Callable[..., None]
 ) -> None:
     """Three fields and three taps. The time is recorded as ``seconds``, because it depends on the machine."""
     network.ask("key", "new", "otto", "--no-passphrase")
     network.ask("patient", "register", "--as", "otto", "--node", "south")
-    otto = {"name": [{"given": ["Otto"], "family": "Weiß"}], "birthDate": "1951-02-09"}
-    allergy = {"resourceType": "AllergyIntolerance", "code": {"text": "Penicillin"}, "criticality": "high"}
-    order = {"resourceType": "MedicationRequest", "status": "active", "medicationCodeableConcept": {"text": "Warfarin"}}
-    order["dosageInstruction"] = [{"text": "5 mg", "timing": {"repeat": {"dayOfWeek": ["mon"]}}}]
-    import_records(network, "otto", "south", otto, allergy, order)
+    chart = network.folder / "chart.json"
+    chart.write_text(hard_chart())
+    network.ask("record", "import", str(chart), "--patient", "otto", "--confirm", "7001", "--node", "south")
+    network.settle()
     pc.command("Network.clearBrowserCookies")
-    pc.resize(*DESKTOP)
+    pc.resize(*LAPTOP)
     pc.open(nodes["north"]["staff_pages"])
     log_in(pc, "Dr Kenji Ito")
 
     began_ms = pc.run("return performance.now()")
-    pc.write("#search [name=name]", "WEISS, OTTO")
-    pc.write("#search [name=birth_date]", "09.02.1951")
+    pc.write("#search [name=name]", "BRANDVOLD, OTTO")
+    pc.write("#search [name=birth_date]", "01.03.1955")
     pc.press("#everywhere")
     pc.press("#found .glass")
     pc.write("textarea", SAID)
@@ -278,26 +287,52 @@ def test_a_physician_finds_an_unconscious_patient_of_another_hospital_and_reads_
     pc.see("[data-section=allergies] [data-mark=danger]", "Penicillin")
     record_property("seconds", (pc.run("return performance.now()") - began_ms) / 1000)
 
-    pc.see("[data-section=medicines]", "1 record is not opened")
-    pc.press("#open-summary")
-    pc.press("[data-section=medicines] li button", "Warfarin")
-    pc.see("dialog", "dayOfWeek")
-    check(pc)
-    pc.press("dialog button", "Close")
-    check(pc)
-    pc.command("Emulation.setEmulatedMedia", media="print")
-    pc.see("[data-section=medicines] li", "Warfarin: 5 mg (on Monday)")
-    assert pc.see("main").startswith("Otto Weiß, born February 9, 1951")
-    assert "Otto" in pc.run("return document.documentElement.style.getPropertyValue('--on-each-sheet')")
+    read_the_chart(pc)
     pc.resize(*PHONE)
     pc.press("nav a", "Patients")
-    pc.see("#patients a", "Otto Weiß")
-    pc.write("#search [name=name]", "Oto Weis")
-    pc.write("#search [name=birth_date]", "9 Feb 51")
+    pc.see("#patients a", "Otto Brandvold")
+    pc.write("#search [name=name]", "Otto Brandvolt")
+    pc.write("#search [name=birth_date]", "1 Mar 55")
     pc.press("#everywhere")
     pc.see("#found li", "Not exactly what you typed")
     check(pc)
     assert len(network.ask("patient", "searches", "--node", "south")["searches"]) == 2
+
+    network.settle()
+    lines = network.ask("audit", "patient", "otto", "--node", "south")["entries"]
+    records = [each["record"] for each in lines if each["action"] == "read"]
+    assert len(records) == len(set(records)) == 41
+
+
+def read_the_chart(pc: Browser) -> None:
+    pc.see("#details", "male · South Hospital no. 7001")
+    for other in ("Deutsch", "English"):
+        pc.see("#chart[aria-busy=false] #basis", "41")
+        pc.see("#details", "7001")
+        assert pc.run("return document.documentElement.scrollHeight") <= LAPTOP[1]
+        check(pc)
+        pc.press("#foot button", other)
+        pc.see("[data-view=summary]", "Übersicht" if other == "Deutsch" else "Summary")
+    assert "MRSA" in pc.see("#banner", "O Rh negative")
+    potassium = pc.see("[data-section=results] li", "6.8 mmol/L · critically high · Sample haemolysed")
+    assert re.search(r"\d:\d\d", potassium)
+    pc.resize(*LAPTOP, is_dark=True)
+    pc.press("[data-section=results] li button", "Potassium")
+    pc.see("dialog .plot canvas")
+    pc.see("dialog td", "4.4 mmol/L")
+    check(pc)
+    pc.press("dialog button", "Close")
+    pc.command("Emulation.setEmulatedMedia", media="print")
+    pc.see("[data-section=medicines] li", "Warfarin 5 mg tablet: 5 mg, 1 \N{MULTIPLICATION SIGN} a day, on Monday")
+    assert pc.see("main").startswith("Otto Brandvold, born March 1, 1955")
+    assert "Otto" in pc.run("return document.documentElement.style.getPropertyValue('--on-each-sheet')")
+    pc.resize(*PHONE)
+    check(pc)
+    pc.write("#search-records", "apixa")
+    pc.see("#matches li", "only planned or proposed")
+    pc.press("#matches button")
+    pc.see("dialog", "dosageInstruction")
+    pc.press("dialog button", "Close")
 
 
 @pytest.mark.long

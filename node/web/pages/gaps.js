@@ -23,7 +23,7 @@ const linesOf = ({ names }, gaps) => gaps.map(({ member, cause, types }) => h('p
  * @param {Here} here
  * @param {string} patient
  * @param {Overview} first the overview that the page shows
- * @param {(overview: Overview) => void} onRecords called when records have arrived, or none are left to come
+ * @param {(overview: Overview, hasMore: boolean) => void} onRecords called when records have arrived, or none are left to come
  */
 export function gapWarning(here, patient, first, onRecords) {
   const place = h('div', { class: 'card alarm tight part', id: 'gaps', role: 'alert' });
@@ -55,7 +55,8 @@ export function gapWarning(here, patient, first, onRecords) {
       return;
     }
     show(overview);
-    if (countsOf(overview) !== countsOf(before) || (place.hidden && !overview.kinds.length)) onRecords(overview);
+    const hasMore = countsOf(overview) !== countsOf(before);
+    if (hasMore || place.hidden) onRecords(overview, hasMore);
   }
 
   show(first);

@@ -5,16 +5,17 @@ import { splitByConsent } from '../js/records.js';
 import { canAsk, requestsOf } from '../js/requests.js';
 import { isTestNetwork, testPerson } from '../js/testpeople.js';
 import { day, time, words } from '../words/words.js';
-import { chart } from './chart.js';
+import { details } from './chart/banner.js';
+import { Chart } from './chart/chart.js';
 import { codeField, didIn } from './codes.js';
 import { gapWarning } from './gaps.js';
 import { naming } from './naming.js';
-import { RecordFile, recordSections } from './record_list.js';
+import { RecordFile } from './record_list.js';
 import { searchForm } from './search.js';
 import { doing, h, icon, lead, nothing, part, present } from './view.js';
 
 const SHOWN = 50;
-/** Patients whose emergency was opened a moment ago. Their allergies open without another tap. */
+/** Patients whose emergency was opened a moment ago. Their chart opens without another tap. */
 export const justOpened = new Set();
 
 export const show = (here) => (here.argument ? recordsOf(here, here.argument) : choosing(here));
@@ -68,13 +69,18 @@ async function recordsOf(here, patient) {
   const { me, names } = here;
   const [{ cases }, silent] = await Promise.all([get(me, '/v1/cases', { practitioner: me.did }), names.lookPatients([patient])]);
   const isNamed = names.hasPatient(patient);
+  const emergency = cases.find((each) => each.patient === patient && each.permits);
+  const warnings = h('div', { id: 'warnings' });
+  const glass = `#glass/${encodeURIComponent(patient)}`;
+  const access = h('p', { id: 'access' }, emergency && h('strong', {}, icon('alert'), words('banner.emergency', { time: time(emergency.until) })),
+    h('a', { class: 'no-print', href: '#patient' }, words('patient.other')));
   const heading = [
-    h('h1', { 'data-on-each-sheet': true }, names.patient(patient)), h('p', { class: 'lead no-print' }, h('a', { href: '#patient' }, words('patient.other'))),
+    h('div', { id: 'banner' },
+      h('div', { id: 'identity' }, h('h1', { 'data-on-each-sheet': true }, names.patient(patient)), isNamed && details(here, patient)),
+      access, warnings),
     !isNamed && silent.length > 0 && h('p', { class: 'soft' }, words('patient.noName', { hospitals: names.hospitals(silent) })),
     !isNamed && !me.isByLogin && naming(here, patient),
   ];
-  const emergency = cases.find((each) => each.patient === patient && each.permits);
-  const glass = `#glass/${encodeURIComponent(patient)}`;
   const offer = h('section', { class: 'card alarm stack no-print' },
     h('p', { class: 'kind' }, icon('alert'), words('patient.emergency')),
     me.mayNotOpenEmergency ? h('p', {}, words('trouble.emergency.role'))
@@ -90,34 +96,39 @@ async function recordsOf(here, patient) {
     return [heading, h('div', { class: 'stack' }, h('section', { class: 'card stack', id: 'not-let-in' },
       h('h2', {}, words('patient.notLetIn')), await asking(me, patient)), offer)];
   }
-  const [warning, records] = recordsPlace(file, justOpened.delete(patient));
+  if (!emergency && !me.mayNotOpenEmergency) access.prepend(h('a', { class: 'no-print', id: 'break-glass', href: glass }, words('banner.breakGlass')));
+  const [warning, records] = recordsPlace(file, warnings, justOpened.delete(patient));
   return [
     heading,
-    emergency && h('p', { class: 'card alarm' }, words('patient.open', { time: time(emergency.until) })),
     emergency && otherFiles(here, emergency, cases),
     warning,
-    h('div', { class: 'stack part' }, records, !emergency && offer),
+    records,
   ];
 }
 
 /** A file's records, and the warning that some are still to come. They appear by themselves until the reader opens any. */
-function recordsPlace(first, opensAllergies) {
+function recordsPlace(first, warnings, isEmergency) {
   const { here, patient, purposeOf } = first;
   const records = h('div', { class: 'stack' });
   const more = h('button', { class: 'main no-print', id: 'arrived' }, words('gap.arrived'));
   let isInUse = false;
   records.addEventListener('click', () => { isInUse = true; });
   function fill(file) {
-    const { place, open } = chart(file);
-    if (opensAllergies && file.kinds.length) open('allergy');
+    const chart = file.kinds.length > 0 && new Chart(file);
     const none = !file.overview.incomplete && nothing(words('patient.nothing'));
-    records.replaceChildren(...present(file.kinds.length ? [place, ...recordSections(file)] : [none]));
+    records.replaceChildren(...present([chart ? chart.place : none]));
+    warnings.replaceChildren(...present([chart && chart.warnings]));
+    if (!chart) return;
+    // While a hospital copies, other records are the newest each second. To open them each time would read the whole file.
+    if (!isEmergency) chart.resume();
+    else if (file.overview.incomplete?.some(({ cause }) => cause === 'copying')) chart.openAllergies();
+    else chart.open();
   }
   fill(first);
-  const warning = gapWarning(here, patient, first.overview, (overview) => {
+  const warning = gapWarning(here, patient, first.overview, (overview, hasMore) => {
     more.onclick = () => fill(new RecordFile(here, patient, purposeOf, overview));
-    if (isInUse) records.prepend(more);
-    else more.onclick();
+    if (!isInUse) more.onclick();
+    else if (hasMore) records.prepend(more);
   });
   return [warning, records];
 }

@@ -18,6 +18,8 @@ import { recordButton } from './whole_record.js';
 const ORDER = ['allergy', 'condition', 'medication', 'laboratory', 'vital-signs', 'imaging', 'procedure', 'immunization',
   'note', 'document', 'device', 'genetics'];
 const AT_ONCE_MAX = 64;
+// For the records that somebody has opened: the last attempt to open each.
+const UNDER_WAY = new WeakMap();
 
 /**
  * A patient's records as one reader sees them. At first only their numbers are known: lists and contents come on demand.
@@ -27,6 +29,8 @@ export class RecordFile {
   /** The records that were listed, and why some could not be opened, by id. */
   listed = new Map();
   failed = new Map();
+  /** How many bills and questionnaires the summary has left closed, by category. */
+  paperwork = new Map();
   onChange = () => {};
   #lists = new Map();
 
@@ -67,6 +71,7 @@ export class RecordFile {
     if (!this.#lists.has(which)) {
       const { records, ...overview } = await get(this.here.me, '/v1/records', { patient: this.patient, overview: which });
       this.overview = overview;
+      if (which === 'summary') this.paperwork = new Map(overview.kinds.map(({ category, paperwork = 0 }) => [category, paperwork]));
       this.#lists.set(which, records.filter((each) => !(each.waits_until && this.mayWait)));
       for (const each of this.#lists.get(which)) this.listed.set(each.record, each);
     }
@@ -75,7 +80,12 @@ export class RecordFile {
 
   /** Open records, show the progress in `told`, and return those that failed. */
   async open(records, told) {
-    const failed = await openRecords(this.here, records, this.purposeOf, told);
+    // A record that the summary and a list both want is read once: each read is a line in the patient's trail.
+    const underWay = UNDER_WAY.get(this.here.opened) ?? UNDER_WAY.set(this.here.opened, new Map()).get(this.here.opened);
+    const before = Promise.all(records.map(({ record }) => underWay.get(record)));
+    const opening = before.then(() => openRecords(this.here, records, this.purposeOf, told));
+    for (const { record } of records) underWay.set(record, opening);
+    const failed = await opening;
     told.replaceChildren();
     for (const { record } of records) this.failed.delete(record);
     for (const { record, error } of failed) this.failed.set(record.record, error);

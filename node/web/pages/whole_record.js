@@ -43,12 +43,20 @@ function recordOf({ here, listed }, record, isOpen) {
 }
 
 /**
+ * Some records as folds.
+ * @param {RecordFile} file
+ * @param {string[]} records
+ */
+export const wholeRecords = (file, records, isFirstOpen = true) =>
+  rows(records, (/** @type {string} */ record) => recordOf(file, record, isFirstOpen && record === records[0]));
+
+/**
  * A line's title, as a button that opens its records.
  * @param {RecordFile} file
  * @param {string} title
  * @param {string[]} records
  */
 export function recordButton(file, title, records) {
-  const open = () => ask(title, rows(records, (/** @type {string} */ record) => recordOf(file, record, record === records[0])));
+  const open = () => ask(title, wholeRecords(file, records));
   return h('button', { class: 'record', 'aria-haspopup': 'dialog', title: words('whole.open'), onclick: open }, title);
 }

@@ -3,17 +3,21 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import test from 'node:test';
 import { drawn } from './document.mjs';
-import { chart } from '../../../node/web/pages/chart.js';
-import { RecordFile, recordSections } from '../../../node/web/pages/record_list.js';
-import { loadWords } from '../../../node/web/words/words.js';
+import { ageWords } from '../../../node/web/pages/chart/banner.js';
+import { Chart } from '../../../node/web/pages/chart/chart.js';
+import { RecordFile } from '../../../node/web/pages/record_list.js';
+import { entriesOf } from '../../../node/web/pages/summary/contents.js';
+import { eventsOf, timelineOf } from '../../../node/web/pages/summary/events.js';
+import { loadWords, loadWordsOf } from '../../../node/web/words/words.js';
 
 await loadWords('en', true);
+await loadWordsOf('chart');
 Date.now = () => Date.parse('2026-12-26T10:00:00Z');
 const CATEGORIES = { Allergy: 'allergy', Medication: 'medication', Condition: 'condition', Observation: 'laboratory', Immunization: 'immunization' };
 const categoryOf = ({ resourceType = '' }) => Object.entries(CATEGORIES).find(([start]) => resourceType.startsWith(start))?.[1] ?? 'document';
 
 /** The page with these resources or texts open, and `unopened` more records of each category. */
-async function pageOf(contents, unopened = 0) {
+async function pageOf(contents, unopened = 0, options = {}) {
   const rows = contents.map((each, place) => ({ record: `r-${place}`, custodian: 'north', category: categoryOf(each), earlier: [] }));
   const kinds = [...new Set(rows.map(({ category }) => category))]
     .map((category) => ({ category, count: rows.filter((each) => each.category === category).length + unopened }));
@@ -23,12 +27,13 @@ async function pageOf(contents, unopened = 0) {
   }));
   const names = { hospital: () => 'North', hospitals: () => 'North' };
   const file = new RecordFile({ me: { kind: 'staff', member: 'north' }, names, hospitals: { member: 'north' }, opened }, 'did:key:otto', null, { kinds });
-  const { place, open } = chart(file);
-  await open('summary');
-  const lists = drawn(recordSections(file));
+  const chart = new Chart(file, options);
+  await chart.open();
+  const lists = drawn(chart.place.all('[data-kind]'));
   for (const button of lists.all('.show')) await button.happens('click');
+  const place = drawn([chart.warnings, chart.place]);
   const starting = (elements) => (title) => elements.find((each) => each.all('.record')[0]?.textContent.startsWith(title))?.textContent ?? '';
-  return { summary: place, lists, line: starting(place.all('li')), row: starting(lists.all('tr')) };
+  return { summary: place, lists, line: starting([...chart.place.all('li:not(.group)'), ...chart.warnings.all('li')]), row: starting(lists.all('tr')) };
 }
 
 const bundle = JSON.parse(readFileSync(new URL('../../cases/hard_chart.json', import.meta.url), 'utf8'));
@@ -54,7 +59,7 @@ test('a medicine that is taken as needed has its maximum', () => {
 test('a result keeps its note, and a prohibition its reason', () => {
   bothSay(otto, 'Heparin', 'must NOT be given', 'because of Heparin-induced thrombocytopenia');
   assert.doesNotMatch(otto.row('Heparin'), /dose not stated/);
-  assert.match(otto.summary.textContent, /Danger Potassium: 6\.8 mmol\/L · critically high[^:]*Sample haemolysed, repeat/);
+  assert.match(otto.summary.textContent, /Danger Potassium: 6\.8 mmol\/L · critically high · Sample haemolysed, repeat · 24 Dec 2026, \d+:\d\d · usual 3\.5–5\.1/);
   assert.match(otto.lists.textContent, /PotassiumSample haemolysed, repeat.*?6\.8 mmol\/Lcritically high/);
 });
 
@@ -73,11 +78,12 @@ test('list and summary agree on what is proposed, on hold, preliminary or critic
   bothSay(otto, 'Penicillin', 'Anaphylaxis (severe)', 'high risk');
 });
 
-test('each line and each row opens its whole record', () => {
-  const lines = [...otto.summary.all('li'), ...otto.lists.all('tr').filter((each) => each.all('td').length)];
+test('each line and each row opens its whole record', async () => {
+  const lines = [...otto.summary.all('li:not(.group)'), ...otto.lists.all('tr').filter((each) => each.all('td').length)];
   for (const each of lines) each.all('.record')[0].happens('click');
 
   const dialogs = document.body.all('dialog');
+  for (const dialog of dialogs) await dialog.all('details')[0].happens('toggle');
   assert.equal(dialogs.filter(({ textContent }) => textContent.includes('resourceType')).length, lines.length);
   assert.equal(dialogs.filter(({ textContent }) => textContent.includes('dayOfWeekmonwedfri')).length, 2);
 });
@@ -90,7 +96,7 @@ test('a range that is written as text is compared, unless it can be read in two 
     '4.000-10.000': unsure, '10-50 mg/dL': unsure, '6-9 (fasting), 1-4 otherwise': unsure,
   };
   for (const [text, flag] of Object.entries(cases)) bothSay(await pageOf([result({ referenceRange: [{ text }] })]), 'Urea', flag);
-  assert.match((await pageOf([result({ referenceRange: [{ text: '≤5' }] })])).summary.textContent, /in the usual range: Urea 5/);
+  assert.match((await pageOf([result({ referenceRange: [{ text: '≤5' }] })])).summary.textContent, /in the usual range \(1\)Urea: 5/);
 });
 
 test('a line names each element that may change its meaning and that the page does not know', async () => {
@@ -130,7 +136,7 @@ test('nothing is counted from a part of the records', async () => {
   const doses = ['2024', '2025'].flatMap((year) => [{ resourceType: 'Immunization', vaccineCode: { text: 'Influenza' }, occurrenceDateTime: year }, order({ authoredOn: year })]);
   const [whole, part] = [await pageOf(doses), await pageOf(doses, 6)];
   assert.match(whole.line('Influenza') + whole.row('Digoxin'), /2 doses.*Prescribed 2 times/);
-  assert.match(part.line('Influenza') + part.row('Digoxin'), /^Influenza2025, North.*Prescribed more than once/);
+  assert.match(part.line('Influenza') + part.row('Digoxin'), /^Influenza · 2025Digoxin.*Prescribed more than once/);
 });
 
 const CDA = `<?xml version="1.0"?><!-- <x> --><ClinicalDocument xmlns="urn:hl7-org:v3"><title>Letter</title><effectiveTime value="202612011200"/>
@@ -142,7 +148,7 @@ const attached = (contentType, text) => ({ resourceType: 'DocumentReference', co
 test('the text of a CDA section stands in the section of its subject, marked as not summarised', async () => {
   for (const content of [CDA, CDA.replace(/<(\/?)(?=\w)/g, '<$1v3:'), attached('application/xml', CDA)]) {
     const { line, summary } = await pageOf([content]);
-    assert.equal(line('Allergien'), 'Check Allergien, Letter · the text of a document, not summarisedPenicillin | anaphylaxis1 Dec 2026, North');
+    assert.equal(line('Allergien'), 'Check Allergien, Letter · the text of a document, not summarised · 1 Dec 2026Penicillin | anaphylaxis');
     assert.match(summary.textContent, /1 letter, scan or other document is not summarised.*Current medicinesCheck Letter · the text/);
   }
 });
@@ -170,5 +176,105 @@ test('a germ in a culture or a positive test is marked although the hospital has
 
   assert.match(otto.line('Blood culture'), /^Check Blood culture: Staphylococcus aureus.*not judged/);
   assert.match(page.line('HIV 1 Ab'), /^Check HIV 1 Ab: Reactive/);
-  assert.deepEqual([page.line('Urine culture'), page.line('SARS')], ['', '']);
+  assert.deepEqual(page.summary.all('.group li').map((each) => each.textContent), ['SARS-CoV-2 RNA: NOT DETECTED · 1 Dec 2026', 'Urine culture: No growth · 1 Dec 2026']);
+  assert.match(page.summary.all('.group')[0].textContent, /^Other results \(2\)/);
+});
+
+test('units and micrograms of a dose are written in full', async () => {
+  bothSay(otto, 'Insulin glargine', '24 units, 1 × a day');
+  bothSay(otto, 'Levothyroxine 100', '100 micrograms, 1 × a day');
+  const cases = { '[iU]': 'international units', 'I.E.': 'international units', 'µg/kg': 'micrograms/kg', MCG: 'micrograms', 'U/h': 'units/h', mg: 'mg', uL: 'uL', Ugurol: 'Ugurol' };
+  for (const [unit, text] of Object.entries(cases)) {
+    bothSay(await pageOf([order({ dosageInstruction: [{ doseAndRate: [{ doseQuantity: { value: 2, unit } }] }] })]), 'Digoxin', `2 ${text}`);
+  }
+});
+
+test('a second current order of a substance has its own dose and notes', async () => {
+  assert.match(otto.line('Morphine 10 mg'), /also Morphine 30 mg extended release tablet: 30 mg, 2 × a day/);
+  const page = await pageOf([order({ dosageInstruction: [{ text: 'one' }] }), order({ authoredOn: '2026-11-30', dosageInstruction: [{ text: 'two' }], note: [{ text: 'at night' }] })]);
+  assert.match(page.line('Digoxin'), /also Digoxin: two · at night · 30 Nov 2026/);
+});
+
+const tagsOf = (page, section) => page.summary.all(`.warnings [data-section=${section}] li`).map((each) => each.textContent);
+
+test('the banner has allergies, alerts, forbidden medicines and the blood group', async () => {
+  assert.deepEqual(['allergies', 'alerts', 'bloodGroup'].map((section) => tagsOf(otto, section)), [
+    ['Danger Penicillin: Anaphylaxis (severe) · high risk', 'Latex'],
+    ['Danger MRSA carrier: isolate', 'Danger Heparin · must NOT be given'], ['ABO and Rh group: O Rh negative'],
+  ]);
+  const noResuscitation = { resourceType: 'Condition', code: { text: 'Do not resuscitate', coding: [{ code: 'Z66' }] } };
+  assert.deepEqual(tagsOf(await pageOf([noResuscitation]), 'alerts'), ['Danger Do not resuscitate']);
+});
+
+test('of two different blood groups, the banner says both', async () => {
+  const group = (valueString, effectiveDateTime) => result({ code: { text: 'Blood group' }, valueQuantity: undefined, valueString, effectiveDateTime });
+  assert.deepEqual(tagsOf(await pageOf([group('A+', '2012'), group('O-', '2020')]), 'bloodGroup'), ['Check Blood group: O- · before: A+ (2012, North)']);
+});
+
+test('an age is exact on both sides of a birthday, and is not guessed from a year', () => {
+  const ages = ['1955-12-26', '1955-12-27', '2025-01-01', '2026-12-25', '2026-10-27', '1955', '2027-01-01', ''].map((born) => ageWords(born, new Date(2026, 11, 26)));
+  assert.deepEqual(ages, ['71 years', '70 years', '23 months', '1 day', '60 days', '', '', '']);
+});
+
+const plotOf = (page, title) => page.summary.all('.entries > li').find((each) => each.all('.record')[0].textContent === title).all('.sparkline')[0];
+const placesOf = (plot) => {
+  const [top, height] = ['y', 'height'].map((name) => Number(plot.all('rect')[0].getAttribute(name)));
+  return plot.all('circle').map((dot) => Number(dot.getAttribute('cy'))).map((y) => (y < top ? 'above' : y > top + height ? 'below' : 'within'));
+};
+
+test('a small plot has each value where it stands to the usual range, and no range is invented', () => {
+  assert.deepEqual(['Potassium', 'Sodium', 'Troponin T'].map((title) => placesOf(plotOf(otto, title))), [['within', 'above'], ['below'], ['within', 'above']]);
+  assert.equal(plotOf(otto, 'INR'), undefined);
+});
+
+test('values of different units never share a plot, nor a value and the range of another unit', async () => {
+  assert.deepEqual(placesOf(plotOf(otto, 'Creatinine')), ['above']);
+  await plotOf(otto, 'Creatinine').happens('click');
+  const plots = document.body.all('dialog').at(-1).all('.history section');
+  assert.deepEqual(plots.map((each) => [each.all('h3')[0], ...each.all('td strong')].map(({ textContent }) => textContent)),
+    [['Creatinine, mg/dL', '3.4 mg/dL'], ['Creatinine, µmol/L', '150 µmol/L']]);
+  assert.equal(plotOf(await pageOf([result({ referenceRange: [{ high: { value: 50, unit: 'mg/dL' } }] })]), 'Urea'), undefined);
+});
+
+/** What a search finds, and what it says of its limits. */
+function searched(page, query) {
+  const [field] = page.summary.all('input');
+  field.value = query;
+  field.happens('input');
+  return { found: page.summary.all('[id=matches] li').map((each) => each.textContent), told: page.summary.all('[role=status]')[0].textContent };
+}
+
+test('a search finds all its words in any spelling, also in letters, and says what it could not search', async () => {
+  const letter = attached('text/plain', 'Dear colleague,\nMr M\xfcller had a rash after Amoxicillin.');
+  const refuted = { resourceType: 'AllergyIntolerance', code: { text: 'Amoxicillin' }, verificationStatus: { coding: [{ code: 'refuted' }] } };
+  const page = await pageOf([letter, refuted, attached('application/pdf', '%PDF'), result({ valueQuantity: { value: 6.8 } })], 2);
+
+  assert.match(searched(page, 'AMOXI').found.join('|'), /^Amoxicillin · ruled out[^|]*\|[^|]*had a rash after Amoxicillin\.$/);
+  assert.deepEqual(['mueller rash', 'muller', '6,8', 'rash urea', '(', 'resourceType'].map((query) => searched(page, query).found.length), [1, 1, 1, 0, 0, 0]);
+  assert.match(searched(page, 'nothing').told, /No match.*6 records are not opened.*cannot read 1 file/s);
+});
+
+test('the timeline has a lane for each hospital, and leaves out only what never happened', () => {
+  const stay = (period, more) => ({ resourceType: 'Encounter', status: 'finished', class: { code: 'IMP' }, period, ...more });
+  const operation = (performedDateTime, status = 'completed') => ({ resourceType: 'Procedure', status, code: { text: 'Appendectomy' }, performedDateTime });
+  const records = [
+    ['North', stay({ start: '2016-12-26', end: '2021-12-26' })], ['North', operation('2018')], ['North', operation('2019', 'not-done')], ['North', operation('soon')],
+    ['South', stay({ start: '2026-12-01' }, { status: 'in-progress' })], ['South', stay({ start: '2020' }, { status: 'entered-in-error' })],
+    ['South', { resourceType: 'DocumentReference', status: 'current', description: 'Discharge letter', date: '2022-01-05' }],
+  ].map(([hospital, resource], place) => ({ record: `r-${place}`, hospital, resource }));
+  const events = eventsOf(entriesOf(records, '2026-12-26'));
+  const lanesOf = (years) => timelineOf(events, '2026-12-26', years).lanes
+    .map(({ hospital, marks }) => [hospital, ...marks.map(({ event, from, to }) => `${event.kind} ${Math.round(from)}-${Math.round(to)}`)]);
+
+  assert.deepEqual(lanesOf(Infinity), [['North', 'operation 12-12', 'stay 2-50'], ['South', 'stay 97-98', 'letter 50-50']]);
+  assert.deepEqual(lanesOf(1), [['South', 'stay 91-98']]);
+  assert.deepEqual([events.length, events.at(-1).title, events.at(-1).start], [5, 'Appendectomy', '']);
+});
+
+test('a patient gets one column with plain names, plots, and the blood group among the results', async () => {
+  const page = await pageOf(bundle.entry.slice(1).map(({ resource }) => resource), 0, { isPlain: true });
+  assert.equal(page.summary.all('.column').length, 1);
+  assert.deepEqual(placesOf(plotOf(page, 'Clotting cells (Platelets)')), ['below']);
+  assert.match(page.line('Blood group (ABO'), /O Rh negative/);
+  assert.match(page.line('Penicillin') + page.line('MRSA'), /Anaphylaxis.*isolate/);
 });

@@ -4,8 +4,9 @@ import { readFileSync } from 'node:fs';
 import test from 'node:test';
 import './document.mjs';
 import { dosageOf } from '../../../node/web/pages/summary/dosage.js';
-import { loadWords } from '../../../node/web/words/words.js';
+import { loadWords, loadWordsOf } from '../../../node/web/words/words.js';
 
+await loadWordsOf('chart');
 process.env.TZ = 'Europe/Berlin';
 const NOW = '2026-12-26T10:00:00Z';
 const schema = JSON.parse(readFileSync(new URL('../../support/r4_schema.json', import.meta.url), 'utf8'));

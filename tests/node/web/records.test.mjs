@@ -5,11 +5,12 @@ import { drawn } from './document.mjs';
 
 const web = new URL('../../../node/web/', import.meta.url);
 const load = (name) => import(new URL(name, web));
-const { loadWords, number } = await load('words/words.js');
+const { loadWords, loadWordsOf, number } = await load('words/words.js');
 const { readable } = await load('js/fhir.js');
 const { RecordFile, recordSections } = await load('pages/record_list.js');
 const { measured } = await load('pages/summary/values.js');
 await loadWords('en', true);
+await loadWordsOf('chart');
 
 const glucose = (value, moment, more = {}) => ({
   resourceType: 'Observation', status: 'final', code: { text: 'Glucose' }, effectiveDateTime: moment,

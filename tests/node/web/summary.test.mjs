@@ -6,13 +6,14 @@ import { drawn } from './document.mjs';
 
 const web = new URL('../../../node/web/', import.meta.url);
 const load = (name) => import(new URL(name, web));
-const { loadWords, stated } = await load('words/words.js');
+const { loadWords, loadWordsOf, stated } = await load('words/words.js');
 const { textOf } = await load('js/note_text.js');
-const { chart } = await load('pages/chart.js');
+const { Chart } = await load('pages/chart/chart.js');
 const { Names } = await load('pages/names.js');
 const { RecordFile } = await load('pages/record_list.js');
 const { summarise } = await load('pages/summary/summary.js');
 await loadWords('en', true);
+await loadWordsOf('chart');
 
 const CASES = JSON.parse(readFileSync(new URL('../../cases/summary.json', import.meta.url), 'utf8'));
 const MARKS = { danger: '!! ', abnormal: '! ', check: '? ', '': '' };
@@ -85,6 +86,41 @@ test('a note is read in the encodings that people save, and other files are not 
   assert.deepEqual(['%PDF-1.7', '\x89PNG\r\n\x1a\n\0', '<?xml'].map((text) => textOf(Buffer.from(text, 'latin1'))), ['', '', '']);
 });
 
+async function textOfChart(file) {
+  const chart = new Chart(file);
+  await chart.open();
+  for (const list of chart.place.all('[data-kind]')) list.remove();
+  return drawn([chart.warnings, chart.place]).textContent;
+}
+
+test('allergies are read first and by themselves, no record is read twice, and coming back reads nothing', async () => {
+  const rows = ['laboratory', 'medication', 'allergy'].map((category) => ({ record: category, custodian: 'north', category, earlier: [] }));
+  const kinds = rows.map(({ category }) => ({ category, count: 1 }));
+  const me = { kind: 'staff', member: 'north' };
+  const here = { me, names: new Names(me, []), hospitals: { member: 'north' }, opened: new Map() };
+  const happened = [];
+  globalThis.fetch = async (address) => {
+    const [, which] = address.match(/overview=(\w+)/);
+    happened.push(`list ${which}`);
+    return new Response(JSON.stringify({ kinds, records: rows.filter(({ category }) => [category, 'summary'].includes(which)) }));
+  };
+  async function read(batch) {
+    happened.push(...batch.map(({ record }) => `read ${record}`));
+    await new Promise(setImmediate);
+    for (const { record } of batch) here.opened.set(record, { content: Buffer.from(JSON.stringify(order('Apixaban'))) });
+    return [];
+  }
+  const [first, second, later] = [1, 2, 3].map(() => new Chart(new RecordFile(here, 'did:key:pia', read, { kinds })));
+  await first.resume();
+  await Promise.all([first.open(), second.open()]);
+  rows.push({ ...rows[0], record: 'new' });
+  await later.resume();
+
+  assert.deepEqual([...new Set(happened)], ['list allergy', 'read allergy', 'list summary', 'read medication', 'read laboratory']);
+  assert.equal(happened.filter((each) => each.startsWith('read')).length, 3);
+  assert.match(later.place.textContent, /Open the summary.*Apixaban/s);
+});
+
 test('the page names the hospital that did not answer, the one that refused, and what was not opened', async () => {
   const rows = [['north', 'medication'], ['south', 'allergy'], ['east', 'condition']]
     .map(([custodian, category]) => ({ record: `r-${custodian}`, custodian, category, earlier: [] }));
@@ -92,14 +128,12 @@ test('the page names the hospital that did not answer, the one that refused, and
   const me = { kind: 'staff', member: 'north' };
   const opened = new Map([['r-north', { content: Buffer.from(JSON.stringify(order('Apixaban'))) }]]);
   const here = { me, names: new Names(me, []), hospitals: { member: 'north' }, opened };
-  globalThis.fetch = async () => new Response(JSON.stringify({ kinds, records: rows }));
+  globalThis.fetch = async (address) => new Response(JSON.stringify({ kinds, records: rows.filter(({ category }) => new RegExp(`=(summary|${category})`).test(address)) }));
   const purposeOf = ([{ custodian }]) => Promise.reject(Object.assign(new Error(), { code: custodian === 'south' ? 'custodian.unreachable' : 'consent.denied' }));
-  const { place, open } = chart(new RecordFile(here, 'did:key:pia', purposeOf, { kinds, in_summary: 3 }));
-  await open('summary');
+  const text = await textOfChart(new RecordFile(here, 'did:key:pia', purposeOf, { kinds, in_summary: 3 }));
 
-  const text = drawn(place).textContent;
   assert.match(text, /incomplete\.South.* did not answer\. Not opened: 1 allergy\..*Not opened from East.*: 1 diagnosis/);
-  assert.match(text, /Allergies1 record is not openedCurrent medicines.*Apixaban/);
+  assert.match(text, /Allergies1 record is not openedAlerts.*Current medicines.*Apixaban/);
   assert.match(text, /Made from 1 record of North.* Not opened: .*Laboratory results \(900\)/);
   assert.doesNotMatch(text, /Nothing current/);
 });
@@ -111,9 +145,7 @@ async function summaryOf(...contents) {
   const me = { kind: 'staff', member: 'north' };
   const opened = new Map(contents.map(([, content], place) => [`r-${place}`, { content: Buffer.from(content) }]));
   globalThis.fetch = async () => new Response(JSON.stringify({ kinds, records: rows }));
-  const { place, open } = chart(new RecordFile({ me, names: new Names(me, []), hospitals: { member: 'north' }, opened }, 'did:key:pia', null, { kinds }));
-  await open('summary');
-  return drawn(place).textContent;
+  return textOfChart(new RecordFile({ me, names: new Names(me, []), hospitals: { member: 'north' }, opened }, 'did:key:pia', null, { kinds }));
 }
 
 test('records in FHIR XML are summarised like those in JSON', async () => {
@@ -129,7 +161,7 @@ test('records in FHIR XML are summarised like those in JSON', async () => {
 
 test('a scanned allergy pass is never taken for no allergy', async () => {
   for (const content of ['%PDF-1.7', 'Penicillin!', '<ClinicalDocument xmlns="urn:hl7-org:v3"/>', '<AllergyIntolerance xmlns="http://hl7.org/fhir"><code>']) {
-    assert.match(await summaryOf(['allergy', content]), /AllergiesCheck The summary cannot read 1 document\.[^.]*\.Current medicines/);
+    assert.match(await summaryOf(['allergy', content]), /AllergiesCheck The summary cannot read 1 document\.[^.]*\.Alerts/);
   }
 });
 

@@ -6,6 +6,8 @@ import { isNumber, list, numeric, string } from './entries.js';
 
 const COMPARATORS = ['<', '<=', '>=', '>'];
 const TIME_UNITS = ['s', 'min', 'h', 'd', 'wk', 'mo', 'a'];
+// A handwritten or small "U" is taken for a zero, and "µg" for "mg". So doses have these units in full.
+const WRITTEN_OUT = Object.entries({ units: /^(U|\[U\]|E)(?=$|\/)/i, internationalUnits: /^(\[IU\]|I\.?[UE]\.?)(?=$|\/)/i, micrograms: /^([uµμ]g|mcg)(?=$|\/)/i });
 
 /** @param {unknown} value */
 export const isComparator = (value) => COMPARATORS.includes(string(value));
@@ -124,7 +126,9 @@ export function quantityWords(quantity) {
   const [unit, code] = [quantity.one('unit', string), quantity.one('code', string)];
   quantity.skip('system');
   const ofTime = timeUnit(code || unit);
-  return ofTime ? spanWords(amount, ofTime) : `${amount} ${(unit || code).replace(/[{}]/g, '') || words('chart.noUnit')}`;
+  if (ofTime) return spanWords(amount, ofTime);
+  const inFull = WRITTEN_OUT.reduce((text, [name, short]) => text.replace(short, words(`dose.unit.${name}`, { count: value === '1' ? 1 : 2 })), unit || code);
+  return `${amount} ${inFull.replace(/[{}]/g, '') || words('chart.noUnit')}`;
 }
 
 /**

@@ -85,11 +85,15 @@ export const isWithdrawn = ({ resource }) =>
   [resource.status, resource.docStatus, ...codes(resource.verificationStatus)].includes('entered-in-error');
 export const isRefuted = ({ resource }) => hasCode(resource.verificationStatus, 'refuted');
 
-/** A line about some entries. `mark` is `danger`, `abnormal`, `check` or empty; lines with a lower `rank` come first. */
-export function line(entries, { notes = [], mark = '', ...about }) {
+/**
+ * A line about some entries. `mark` is `danger`, `abnormal`, `check` or empty; lines with a lower `rank` come first.
+ * Some of its notes may be `stressed`, and some `folded` where room is short.
+ */
+export function line(entries, { notes = [], mark = '', stressed = [], ...about }) {
   const unknown = unknownWords(entries);
   return {
     rank: 0, value: '', mark: mark || (unknown && 'check'), when: day(entries[0].when), notes: unique([...notes, unknown]), isUnclear: Boolean(unknown),
+    stressed: unique([...stressed, unknown]), folded: [],
     hospitals: unique(entries.map(({ hospital }) => hospital)), records: unique(entries.map(({ record }) => record)), ...about,
   };
 }

@@ -83,7 +83,7 @@ export function medicines(entries, find, now) {
     const of = (state) => same.filter((entry) => entry.state === state);
     for (const forbidden of alike(of('forbidden'), ({ title, dosage }) => [`${title}\n${dosage}`])) {
       const notes = forbidden.flatMap(({ facts, resource }) => [facts.state, facts.reason, ...notesOf(resource)]);
-      section.lines.push(line(forbidden, { title: forbidden[0].title, value: forbidden[0].dosage, notes, mark: 'danger' }));
+      section.lines.push(line(forbidden, { title: forbidden[0].title, value: forbidden[0].dosage, notes, mark: 'danger', stressed: [forbidden[0].facts.state], isWarning: true }));
     }
     const current = ['current', 'given', 'dispensed'].map(of).find(({ length }) => length);
     if (current) section.lines.push(medicineLine(same, current, find, now));
@@ -102,6 +102,12 @@ function othersOf([newest, ...others]) {
     .map(([entry]) => ({ ...entry, text: `${said(entry)} (${dayWords(entry.when)}, ${entry.hospital})` }));
 }
 
+/** Another current order of a substance. Its date matters if only its dose differs from the `newest`, or if it is old. */
+const besideLine = (entry, newest) => line([entry], {
+  title: entry.title, value: entry.dosage || words('chart.noDose'), stressed: [entry.facts.state], isDated: entry.title === newest.title || yearsBetween(entry.when, newest.when) > 1,
+  notes: [!entry.facts.isPlain && entry.facts.state, entry.facts.reason, ...notesOf(entry.resource)],
+});
+
 function medicineLine(same, current, find, now) {
   const [newest] = current;
   const { resource, facts, state } = newest;
@@ -111,20 +117,26 @@ function medicineLine(same, current, find, now) {
   const naming = (key, some) => some.length > 0 && words(key, { others: some.map(({ text }) => text).join('; ') });
   const stopped = same.find((entry) => instant(entry.when) > instant(newest.when) && ['stopped', 'not-taken'].includes(entry.resource.status));
   const years = Math.floor(yearsBetween(newest.when, now));
+  const beside = state === 'current' ? others.filter(isBeside) : [];
+  const alsoCurrent = naming('chart.alsoCurrent', beside);
   const doubts = [
-    state === 'current' && naming('chart.alsoCurrent', others.filter(isBeside)),
+    alsoCurrent,
     stopped && words(stopped.resource.status === 'stopped' ? 'chart.stoppedAt' : 'chart.notTakenAt', dayAndHospital(stopped)),
     newest.when ? years > 0 && words('chart.stillTaken', { count: years }) : words('chart.undated'),
   ].filter(Boolean);
   const given = same.find((entry) => entry.state === 'given');
+  const prescriber = byWhom(find, newest, resource.requester, resource.informationSource, list(resource.performer).map((each) => each?.actor));
   return line([newest, ...same], {
+    stressed: [facts.state, ...doubts],
+    folded: [prescriber],
+    beside: { note: alsoCurrent, lines: beside.map((entry) => besideLine(entry, newest)) },
     rank: state === 'given' ? 2 : 1,
     title: newest.title,
     value: newest.dosage || words('chart.noDose'),
     mark: doubts.length || !newest.keys.some(Boolean) ? 'check' : '',
     hospitals: unique(current.map(({ hospital }) => hospital)),
     notes: [
-      facts.reason, byWhom(find, newest, resource.requester, resource.informationSource, list(resource.performer).map((each) => each?.actor)),
+      facts.reason, prescriber,
       state === 'dispensed' ? words('chart.dispensed') : state === 'current' && !facts.isPlain && facts.state,
       given && words('chart.lastGiven', { day: dayWords(given.when) }), ...notesOf(resource), ...doubts,
       state === 'current' ? naming('chart.olderOrders', others.filter((entry) => !isBeside(entry))) : naming('chart.before', others),

@@ -76,6 +76,8 @@ function problemLine(same, title, weight, now) {
     title,
     value: since ? words('chart.since', { day: dayWords(since) }) : '',
     when: day(newest.when),
+    stressed: [isGuess && words('chart.suspected'), ...doubts],
+    isWarning: isOrder || (isPregnancy && !isStale),
     mark: isOrder ? 'danger' : doubts.length ? 'check' : '',
     notes: [!current.length && words('chart.remission'), isGuess && words('chart.suspected'), named(newest.resource.severity), ...notesOf(newest.resource), ...doubts],
   });

@@ -7,6 +7,9 @@ const YEARS_MAX = 10;
 const SURGERY = /e[ck]tom|plast[yi]|otom|ostom|surg|implant|replacement|bypass|transplant|graft|ca?esarean|stent|pacemaker|amputat|excision|repair|insertion|[ck]atheter|dialys|chemotherap|radiotherap|transfusion|operation|prothese|resektion|schrittmacher/i;
 const ROUTINE = /screening|assess|reconciliation|referral|guidance|education|examination|\btest\b|typing|measurement|evaluation|auscultation|titer|culture|urinalysis|hemogram|review of systems|consultation|detection|antibody|assay|smear|counsel|dental care|postoperative care|x-ray|ultrasound|\bstudy\b|administration of vaccine|plaque/i;
 
+export const isOperation = (title) => SURGERY.test(title);
+export const isRoutine = (title) => !isOperation(title) && ROUTINE.test(title);
+
 const hasStatus = (...statuses) => ({ resource }) => statuses.includes(resource.status);
 // A count from a part of the records would be too low.
 const counted = (key, same) => same.length > 1 && !same.some(({ isPartial }) => isPartial) && words(key, { count: same.length });
@@ -27,8 +30,8 @@ export function procedures(entries, devices, now) {
   for (const same of alike(done, ({ resource }) => keysOf(resource.code))) {
     const title = nameOf(same[0]);
     const notes = [counted('chart.times', same), hasStatus('stopped')(same[0]) && words('chart.brokenOff')];
-    if (!SURGERY.test(title) && ROUTINE.test(title)) section.leave('chart.left.routine', same, title);
-    else lines.push(line(same, { rank: SURGERY.test(title) ? 1 : 2, title, notes }));
+    if (isRoutine(title)) section.leave('chart.left.routine', same, title);
+    else lines.push(line(same, { rank: isOperation(title) ? 1 : 2, title, notes }));
   }
   section.showSome(lines, SHOWN_MAX, 'chart.left.procedures', (each) => each.rank > 1 && isOld(each, now));
   return section.done();

@@ -1,9 +1,10 @@
-// Results. An abnormal one has a line with value, unit, range and trend. The others share a line for each kind.
+// Results. An abnormal one has a line with value, unit, range and trend. The others are the `parts` of a line for each kind.
 import { words } from '../../words/words.js';
 import {
   alike, codes, day, dayWords, grouped, instant, line, list, momentOf, named, newestFirst, notesOf, Section, statusWords, string, unique, yearsBetween,
 } from './entries.js';
 import { unknownModifiers } from './modifiers.js';
+import { seriesOf } from './series.js';
 import { judge, measured, saysCritical } from './values.js';
 
 const [SYSTOLIC, DIASTOLIC] = ['8480-6', '8462-4'];
@@ -92,14 +93,22 @@ function resultLine(same) {
   const isLasting = known.some((code) => LASTING.includes(code)) || LASTING_NAME.test(title);
   const isFinding = !flag && isUnjudgedFinding(same[0]);
   const remarks = [statusNote(resource), ...parts.flatMap((part) => notesOf(part.resource)), isUncompared && words('chart.notCompared'),
-    isFinding && words('chart.notJudged', { kind: words('chart.kind.laboratory') })].filter(Boolean);
+    isFinding && words('chart.notJudged')].filter(Boolean);
+  // A blood group does not change, so another one means a mistake, or a transplant.
+  const other = isLasting && same.find((each) => each.value.text !== value.text);
+  const doubt = other && words('chart.before', { others: `${other.value.text} (${dayWords(other.when)}, ${other.hospital})` });
+  const trend = trendOf(same);
   const shown = line(same.flatMap((each) => each.parts ?? [each]), {
     rank: isCritical ? 0 : flag || isFinding ? 1 : 2 + place / 100,
     title,
     value: `${value.text} ${value.unit}`.trim(),
     when: day(when),
-    mark: isCritical ? 'danger' : flag ? 'abnormal' : isUncompared || isFinding ? 'check' : '',
-    notes: [flag, range && words('chart.usual', { range }), trendOf(same), ...remarks, place >= 0 && !range && words('chart.noRange')],
+    mark: isCritical ? 'danger' : flag ? 'abnormal' : isUncompared || isFinding || doubt ? 'check' : '',
+    notes: [flag, range && words('chart.usual', { range }), trend, ...remarks, doubt, place >= 0 && !range && words('chart.noRange')],
+    stressed: [flag, ...remarks, doubt],
+    moment: when,
+    codes: pressure ? [SYSTOLIC] : known,
+    isBloodGroup: isLasting,
   });
   const staysInSight = isLasting || shown.isUnclear;
   return { ...shown, staysInSight, isAlone: Boolean(flag || pressure) || place >= 0 || remarks.length > 0 || staysInSight };
@@ -118,6 +127,11 @@ export const containedResults = (entry) => list(entry.resource.contained).filter
   return { ...entry, resource, type: 'Observation', when: momentOf(resource) || entry.when, modifiers, unknown: modifiers };
 });
 
+function groupWords(kind, isJudged) {
+  if (isJudged) return words('chart.inRange', { kind: words(`chart.kind.${kind}`) });
+  return words(kind === 'laboratory' ? 'chart.otherResults' : `chart.kind.${kind}`);
+}
+
 export function results(observations, reports) {
   const section = new Section('results');
   const inside = reports.flatMap(containedResults);
@@ -125,27 +139,29 @@ export function results(observations, reports) {
     ({ resource }) => resource.status === 'cancelled', ({ resource }) => testName(resource.code));
   const items = withPressures(standing.flatMap((entry) => itemsOf(entry, section))).sort(newestFirst);
   const latest = grouped(items, ({ kind }) => kind);
+  const nameOf = ({ title, kind }) => `${kind}|${title.toLowerCase()}`;
+  const byName = grouped(items, nameOf);
   const quiet = [];
-  for (const same of alike(items, ({ title, value, kind }) => [`${kind}|${title.toLowerCase()}|${value.unit}`]).flatMap(apartIfSimultaneous)) {
+  for (const same of alike(items, (item) => [`${nameOf(item)}|${item.value.unit}`]).flatMap(apartIfSimultaneous)) {
     const [{ when, kind, flag, isJudged }] = same;
-    const shown = resultLine(same);
+    const shown = { ...resultLine(same), series: seriesOf(same), history: () => seriesOf(unique([...same, ...byName.get(nameOf(same[0]))])) };
     const isOld = !shown.staysInSight && instant(when) && yearsBetween(when, latest.get(kind)[0].when) > (flag ? 3 : 1);
     if (isOld) section.leave('chart.left.older', shown.records.map((record) => ({ record })), shown.title);
     else if (shown.isAlone) section.lines.push(shown);
-    else quiet.push({ ...shown, group: words(isJudged ? 'chart.inRange' : 'chart.notJudged', { kind: words(`chart.kind.${kind}`) }) });
+    else quiet.push({ ...shown, isUsual: isJudged, group: groupWords(kind, isJudged) });
   }
   for (const [title, parts] of grouped(quiet, ({ group }) => group)) {
     parts.sort((a, b) => newestFirst(a, b) || a.title.localeCompare(b.title));
     const [hospitals, records] = ['hospitals', 'records'].map((name) => unique(parts.flatMap((part) => part[name])));
     // The line has one date, so each value of another day says its own.
     const value = parts.map((part) => `${part.title} ${part.value}${part.when === parts[0].when ? '' : ` (${dayWords(part.when)})`}`).join(' · ');
-    section.lines.push(line(parts, { rank: 3, title, value, hospitals, records }));
+    section.lines.push(line(parts, { rank: parts[0].isUsual ? 4 : 3, title, value, hospitals, records, parts, isUsual: parts[0].isUsual }));
   }
   for (const entry of reports) {
     const { conclusion, conclusionCode, code, presentedForm } = entry.resource;
     const value = string(conclusion) || list(conclusionCode).map(named).join(', ');
     const about = saysCritical(value) ? { rank: 0, mark: 'danger' } : { rank: 2 };
-    if (value) section.lines.push(line([entry], { ...about, title: testName(code) || words('chart.report'), value, notes: [statusNote(entry.resource)] }));
+    if (value) section.lines.push(line([entry], { ...about, moment: entry.when, title: testName(code) || words('chart.report'), value, notes: [statusNote(entry.resource)] }));
     else if (!list(presentedForm).length) section.leave(entry.resource.status === 'cancelled' ? 'chart.left.cancelled' : 'chart.left.index', entry, testName(code));
   }
   return section.done();

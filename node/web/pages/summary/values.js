@@ -7,7 +7,8 @@ const FLAGS = ['HH', 'LL', 'AA', 'HU', 'LU', 'H', 'L', 'A', 'POS', 'DET', 'R'];
 const CRITICAL = ['HH', 'LL', 'AA'];
 export const saysCritical = (text) => /^(critical|panic|kritisch)/i.test(text);
 const HARMLESS = ['N', 'NEG', 'ND', 'NR', 'S'];
-const UNITS = [['mm[Hg]', 'mmHg'], ['{1.73_m2}', '1.73 m²'], [/^Cel$/, '°C'], [/\{.*?\}/g, ''], ['10*3/uL', '×10³/µL'], ['10*6/uL', '×10⁶/µL'], [/m2$/, 'm²']];
+const UNITS = [['mm[Hg]', 'mmHg'], ['{1.73_m2}', '1.73 m²'], [/^Cel$/, '°C'], [/\{.*?\}/g, ''], ['10*3/uL', '×10³/µL'], ['10*6/uL', '×10⁶/µL'], [/m2$/, 'm²'],
+  [/\[IU\]/i, 'IU'], [/^[uμ](?=(mol|g)\b)/, 'µ']];
 
 const unitWords = (unit) => UNITS.reduce((text, [written, shown]) => text.replace(written, shown), string(unit));
 // A TSH of 0.004 is not 0, and a pH of 7.345 is not 7.35. Only a value with more than four decimals is rounded.
@@ -41,7 +42,7 @@ export function measured(source) {
   return text ? { text, unit: '' } : null;
 }
 
-/** The usual range in words, and what is not usual about a value. `isJudged`: the hospital said enough to tell. */
+/** The usual range in words, its `limits` in the value's unit, and what is not usual about a value. `isJudged`: the hospital said enough to tell. */
 export function judge(source, value) {
   const usual = list(source.referenceRange).filter((each) => each && (!each.type || hasCode(each.type, 'normal')));
   const withUnit = (each) => {
@@ -67,6 +68,7 @@ export function judge(source, value) {
   const flag = unique([code && words(`chart.flag.${code}`), ...others]).join(', ');
   const isJudged = Boolean(flag) || stated.length > 0 || isWithin;
   return {
+    limits: { low: Number.isNaN(least) ? undefined : least, high: Number.isNaN(most) ? undefined : most },
     range, flag, isJudged, isCritical: CRITICAL.includes(code) || others.some(saysCritical),
     isUncompared: !isJudged && Boolean(range) && usual.length === 1 && value.number !== undefined && !isComparable(low) && !isComparable(high),
   };

@@ -1,0 +1,78 @@
+// The banner that stays above a patient's chart: who it is, and what must be known before anything is done.
+import { nowS, post } from '../../js/node.js';
+import { words } from '../../words/words.js';
+import { html, omitted, render } from '../template.js';
+import { absenceOf, gapsOf, markOf, notesOf, opener, openLine, restOf } from './lines.js';
+
+/** @typedef {import('./contents.js').Contents} Contents */
+/** @typedef {import('./contents.js').Line} Line */
+
+// With more text than this, the warnings would cover the chart. Then only the name stays on the screen.
+const STAYING_LETTERS_MAX = 600;
+
+/**
+ * Return an age in years, and that of a small child in months or days. Empty unless the whole birth date is known.
+ * @param {string} born
+ * @param {Date} today
+ */
+export function ageWords(born, today) {
+  const [year, month, day] = born.split('-').map(Number);
+  const days = (Date.UTC(today.getFullYear(), today.getMonth(), today.getDate()) - Date.UTC(year, month - 1, day)) / 86_400_000;
+  if (!(days >= 0)) return '';
+  const months = (today.getFullYear() - year) * 12 + today.getMonth() + 1 - month - (today.getDate() < day ? 1 : 0);
+  const [unit, count] = months >= 24 ? ['a', Math.floor(months / 12)] : months >= 2 ? ['mo', months] : ['d', days];
+  return words(`dose.span.${unit}`, { amount: count, count });
+}
+
+/**
+ * Age, sex and hospital number. They appear when they are known: a silent hospital must not delay the allergies.
+ * @param {Record<string, any>} here
+ * @param {string} patient
+ */
+export function details({ me, names }, patient) {
+  const place = Object.assign(document.createElement('p'), { id: 'details' });
+  /** @param {{ patients: Record<string, string | null>[] }} answer */
+  function show({ patients: [known] }) {
+    if (!known) return;
+    const { birth_date: born, sex, number, member } = known;
+    render([
+      ageWords(born ?? '', new Date(nowS() * 1000)), words(sex ? `banner.sex.${sex}` : 'banner.noSex'),
+      number && words('banner.number', { hospital: names.hospital(member), number: number.split('|').at(-1) }),
+    ].filter(Boolean).join(' · '), place);
+  }
+  post(me, '/v1/patient-names/show', { patients: [patient], details: true }).then(show, () => render(words('banner.noDetails'), place));
+  return place;
+}
+
+/**
+ * @param {Contents} contents
+ * @param {Line} line
+ */
+const tagOf = (contents, line, notes = line.notes) => html`<li class="tag" data-mark=${line.mark || omitted}>${markOf(line.mark)}<strong>${
+  opener(line.title, () => openLine(contents, line))}</strong>${line.value && `: ${line.value}`}${notesOf(line, notes)}</li>`;
+
+/**
+ * @param {string} id
+ * @param {unknown[]} tags
+ * @param {unknown} more
+ */
+const groupOf = (id, tags, more = omitted) => html`<section data-section=${id}><h2>${words(`chart.section.${id}`)}</h2>${
+  tags.length ? html`<ul>${tags}</ul>` : omitted}${more}</section>`;
+
+/**
+ * Draw allergies, alerts and the blood group. Alerts include forbidden medicines, pregnancy and "do not resuscitate".
+ * @param {Contents} contents
+ * @param {HTMLElement} place
+ */
+export function drawWarnings(contents, place) {
+  const [allergies, flags] = [contents.section('allergies'), contents.section('alerts')];
+  const others = ['medicines', 'problems'].flatMap((id) => contents.section(id).lines).filter(({ isWarning }) => isWarning);
+  const alerts = [...flags.lines.map((line) => tagOf(contents, line)), ...others.map((line) => tagOf(contents, line, line.stressed))];
+  const groups = contents.section('results').lines.filter(({ isBloodGroup }) => isBloodGroup);
+  render([
+    groupOf('allergies', allergies.lines.map((line) => tagOf(contents, line)), [gapsOf(contents, allergies), restOf(contents, allergies)]),
+    groupOf('alerts', alerts, [alerts.length ? omitted : absenceOf(contents, 'document'), restOf(contents, flags)]),
+    groupOf('bloodGroup', groups.map((line) => tagOf(contents, line, line.stressed)), groups.length ? omitted : absenceOf(contents, 'laboratory')),
+  ], place);
+  place.classList.toggle('long', (place.textContent ?? '').length > STAYING_LETTERS_MAX);
+}

@@ -1,0 +1,192 @@
+// A patient's chart: the summary, the timeline, a search, and all records by kind.
+// Records are opened only on demand, because each read is a line in the patient's trail.
+import { nowS } from '../../js/node.js';
+import { listed, words } from '../../words/words.js';
+import { failures, recordSections } from '../record_list.js';
+import { html, omitted, render } from '../template.js';
+import { doing, troubleWords } from '../view.js';
+import { drawWarnings } from './banner.js';
+import { Contents } from './contents.js';
+import { absenceOf, linesOf, markOf, restOf, sectionOf } from './lines.js';
+import { matches } from './matches.js';
+import { timeline } from './timeline.js';
+
+/** @typedef {import('./contents.js').RecordFile} RecordFile */
+/** @typedef {{ record: string, category: string }} ListedRecord */
+
+const VIEWS = ['summary', 'timeline', 'records'];
+// These are opened before all others. Alerts are filed as documents.
+const URGENT = ['allergy', 'medication', 'condition', 'device', 'document'];
+const COLUMNS = [['medicines'], ['results'], ['problems', 'procedures', 'immunisations'], ['notes']];
+const PLAIN_ORDER = ['alerts', 'allergies', 'results', 'medicines', 'problems', 'procedures', 'immunisations', 'notes'];
+/** @type {WeakMap<object, Set<string>>} For the records that somebody has opened: the patients whose chart they have opened. */
+const openCharts = new WeakMap();
+
+/** @param {string} className */
+const placeOf = (className) => Object.assign(document.createElement('div'), { className });
+
+export class Chart {
+  place = Object.assign(placeOf('chart'), { id: 'chart' });
+  /** For the banner: allergies, alerts and the blood group. */
+  warnings = placeOf('warnings');
+  #progress = placeOf('progress no-print');
+  #state = { isStarted: false, isOpening: false, isComplete: false, wasTried: false, view: 'summary', query: '', years: Infinity, problem: '' };
+  #file;
+  #lists;
+  #contents;
+  /** @type {unknown} A screen reader repeats an alert that is made again, so typing must not do that. */
+  #troubles = omitted;
+
+  /**
+   * @param {RecordFile} file
+   * @param {{ isPlain?: boolean }} options `isPlain`: for a patient, in one column and without a banner.
+   */
+  constructor(file, { isPlain = false } = {}) {
+    this.#file = file;
+    this.#lists = recordSections(file);
+    this.place.classList.add(isPlain ? 'plain' : 'dense');
+    const current = () => new Contents(file, new Date(nowS() * 1000).toISOString(), isPlain);
+    this.#contents = current();
+    file.onChange = () => {
+      this.#contents = current();
+      this.#troubles = troublesOf(this.#contents);
+      this.#update({});
+    };
+    this.#update({});
+  }
+
+  /** Read the allergies, and nothing else. */
+  openAllergies() {
+    return this.#opening(() => this.#readAllergies());
+  }
+
+  /** Read the allergies, and then the other records of the summary. */
+  open() {
+    const { here, patient } = this.#file;
+    openCharts.set(here.opened, (openCharts.get(here.opened) ?? new Set()).add(patient));
+    return this.#opening(async () => {
+      this.#update({ wasTried: true });
+      await this.#readAllergies();
+      /** @type {ListedRecord[]} */
+      const records = await this.#file.list('summary');
+      // Allergies that have failed a moment ago must not hold up the medicines.
+      const others = records.filter(({ record, category }) => category !== 'allergy' || !this.#file.failed.has(record));
+      for (const isUrgent of [true, false]) await this.#read(others.filter(({ category }) => URGENT.includes(category) === isUrgent));
+      this.#checkComplete(records);
+    });
+  }
+
+  /** Show the chart again if the reader has opened it before. This reads nothing. */
+  async resume() {
+    const { here, patient } = this.#file;
+    if (openCharts.get(here.opened)?.has(patient)) await this.#opening(async () => this.#checkComplete(await this.#file.list('summary')));
+  }
+
+  /** The summary's list waits for the hospitals to sort their records. This one does not. */
+  async #readAllergies() {
+    if (this.#contents.unopened('allergy')) await this.#read(await this.#file.list('allergy'));
+  }
+
+  /** @param {ListedRecord[]} records */
+  async #read(records) {
+    if (records.length) await this.#file.open(records, this.#progress);
+  }
+
+  /** @param {ListedRecord[]} records */
+  #checkComplete(records) {
+    this.#state.isComplete = records.every(({ record }) => this.#file.here.opened.has(record));
+  }
+
+  /** @param {() => Promise<void>} work */
+  async #opening(work) {
+    this.#update({ isStarted: true, isOpening: true, problem: '' });
+    try {
+      await work();
+    } catch (error) {
+      this.#state.problem = troubleWords(error);
+    }
+    this.#state.isOpening = false;
+    this.#file.onChange();
+  }
+
+  /** @param {Record<string, unknown>} changes */
+  #update(changes) {
+    const { isStarted, isOpening, view, query, years, problem } = Object.assign(this.#state, changes);
+    const contents = this.#contents;
+    const shown = !isStarted ? 'records' : query.trim() ? 'matches' : view;
+    if (!contents.isPlain) drawWarnings(contents, this.warnings);
+    this.place.setAttribute('aria-busy', String(isOpening));
+    render(html`${isStarted ? this.#toolbar(shown) : this.#invitation()}${
+      problem ? html`<p class="card alarm" role="alert">${problem}</p>` : omitted}${isStarted ? this.#troubles : omitted}${
+      shown === 'summary' ? summaryOf(contents) : omitted}${
+      shown === 'timeline' ? timeline(contents, years, (chosen) => this.#update({ years: chosen })) : omitted}${
+      shown === 'matches' ? matches(contents, query) : omitted}<div class="kinds" ?hidden=${shown !== 'records'}>${this.#lists}</div>`, this.place);
+  }
+
+  #button() {
+    // The button is gone afterwards, so the keyboard's place moves to the first view.
+    const open = doing(() => {
+      const opening = this.open();
+      this.place.querySelector('button')?.focus({ preventScroll: true });
+      return opening;
+    });
+    return html`<button class="main" id="open-summary" @click=${open}>${words(this.#state.wasTried ? 'app.again' : 'chart.open')}</button>`;
+  }
+
+  #invitation() {
+    return html`<section class="card row spread no-print"><div><h2>${words('chart.title')}</h2><p class="soft">${
+      words('chart.opens', { count: this.#file.overview.in_summary })}</p></div>${this.#button()}</section>`;
+  }
+
+  /** @param {string} shown */
+  #toolbar(shown) {
+    const { isOpening, isComplete, query } = this.#state;
+    const search = (/** @type {{ target: HTMLInputElement }} */ { target }) => this.#update({ query: target.value });
+    return html`<div class="toolbar no-print"><div class="views">${VIEWS.map((view) =>
+      html`<button data-view=${view} aria-pressed=${view === shown} @click=${() => this.#update({ view, query: '' })}>${words(`chart.view.${view}`)}</button>`)}</div>${
+      this.#progress}${isOpening || isComplete ? omitted : this.#button()}<input type="search" id="search-records" autocomplete="off" spellcheck="false" maxlength="200"
+      aria-label=${words('matches.search')} placeholder=${words('matches.search')} .value=${query} @input=${search}></div>`;
+  }
+}
+
+/**
+ * The hospitals that did not answer or refused, and signs that the records are of two people.
+ * @param {Contents} contents
+ */
+function troublesOf({ file, summary: { warning } }) {
+  const failed = failures(file.here, [...file.failed].map(([record, error]) => ({ record: file.listed.get(record), error })));
+  if (!warning && !failed.length) return omitted;
+  return html`<div class="card alarm tight" id="incomplete">${warning ? html`<p>${warning}</p>` : omitted}${
+    failed.length ? html`<p class="kind">${words('chart.incomplete')}</p>` : omitted}${failed}</div>`;
+}
+
+/** @param {Contents} contents */
+function summaryOf(contents) {
+  const { letters, isPlain } = contents;
+  // The banner has the blood group.
+  const sections = (/** @type {string[]} */ ids) => ids.map((id) => contents.section(id))
+    .map((section) => sectionOf(contents, { ...section, lines: section.lines.filter(({ isBloodGroup }) => isPlain || !isBloodGroup) }));
+  const [medicines, results, others, notes] = COLUMNS.map(sections);
+  const unsummarised = letters ? html`<p id="not-summarised">${markOf('check')}${words('chart.notSummarised', { count: letters })}</p>` : omitted;
+  if (isPlain) return html`${unsummarised}<div class="column">${sections(PLAIN_ORDER)}${sourcesOf(contents)}</div>`;
+  const passages = contents.section('allergies').lines.filter(({ passage, text }) => passage || text);
+  const noResults = html`<section class="panel" data-section="results"><h2>${words('chart.section.results')}</h2>${absenceOf(contents, 'laboratory')}</section>`;
+  return html`${unsummarised}${passages.length ? html`<section class="panel" id="allergy-texts"><h2>${words('chart.allergyTexts')}</h2>${linesOf(contents, passages, 'allergies')}</section>` : omitted
+  }<div class="columns">${[medicines, results.includes(omitted) ? noResults : results, [others, sourcesOf(contents)], notes].map((each) => html`<div class="column">${each}</div>`)}</div>`;
+}
+
+/**
+ * What the summary is made from, and what it is not.
+ * @param {Contents} contents
+ */
+function sourcesOf(contents) {
+  const { records, hospitals, file } = contents;
+  const categories = file.kinds.map(({ category }) => category);
+  const lacking = categories.filter((each) => contents.unopened(each)).map((each) => `${words(`kind.${each}`)} (${contents.unopened(each)})`);
+  const paperwork = contents.paperwork(...categories);
+  const others = contents.section('others');
+  return html`<section class="panel" data-section="others"><h2>${words('chart.sources')}</h2><p class="note" id="basis">${[
+    records.length && words('chart.basis', { count: records.length, hospitals: listed(hospitals) }),
+    lacking.length && words('chart.notOpened', { kinds: lacking.join(', ') }), paperwork && words('chart.paperwork', { count: paperwork }), words('chart.onlyPermitted'),
+  ].filter(Boolean).join(' ')}</p>${linesOf(contents, others.lines, 'others')}${restOf(contents, others)}</section>`;
+}

@@ -1,0 +1,40 @@
+// The opened records that have some words, and what the search could not look into.
+import { words } from '../../words/words.js';
+import { instant, unique } from '../summary/entries.js';
+import { momentWords } from '../summary/timing.js';
+import { html, omitted } from '../template.js';
+import { recordOpener } from './lines.js';
+
+/** @typedef {import('./contents.js').Contents} Contents */
+
+const SHOWN_MAX = 100;
+
+/**
+ * @param {Contents} contents
+ * @param {ReturnType<Contents['search']['find']>[number]} match
+ */
+function matchOf(contents, { row, passage }) {
+  const { value, flag, status, isFinal, notes, moment, hospital, record } = row;
+  const title = row.title || words('chart.note');
+  const amount = value ? `${value.text} ${value.unit}`.trim() : '';
+  const facts = unique([flag, !isFinal && status, ...notes, momentWords(moment), hospital]);
+  const [before, word, after] = passage();
+  return html`<li><div><strong>${recordOpener(contents, title, [record])}</strong>${amount && `: ${amount}`}<span class="note"> · ${facts.join(' · ')}</span>${
+    [row.title, amount, ...facts].some((each) => each.includes(before + word + after)) ? omitted : html`<p>${before}<mark>${word}</mark>${after}</p>`}</div></li>`;
+}
+
+/**
+ * @param {Contents} contents
+ * @param {string} query
+ */
+export function matches(contents, query) {
+  const { find, unread } = contents.search;
+  const found = find(query).sort((a, b) => Number(b.isInTitle) - Number(a.isInTitle) || instant(b.row.moment) - instant(a.row.moment));
+  const unopened = contents.unopened(...contents.file.kinds.map(({ category }) => category));
+  const limits = [
+    found.length > SHOWN_MAX && words('matches.some', { count: SHOWN_MAX }),
+    unopened && words('matches.unopened', { count: unopened }), unread && words('matches.unread', { count: unread }),
+  ].filter(Boolean);
+  return html`<section class="panel" id="matches"><div role="status"><h2>${words(found.length ? 'matches.found' : 'matches.none', { count: found.length })}</h2>
+    <p class="note">${limits.join(' ')}</p></div><ul class="entries">${found.slice(0, SHOWN_MAX).map((each) => matchOf(contents, each))}</ul></section>`;
+}

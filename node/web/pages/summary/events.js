@@ -1,0 +1,101 @@
+// Stays, operations and letters as the events of a timeline, with a lane for each hospital.
+import { readable } from '../../js/fhir.js';
+import { words } from '../../words/words.js';
+import { grouped, instant, isWithdrawn, list, named, statusWords, string, unique, unknownWords } from './entries.js';
+import { isOperation, isRoutine } from './procedures.js';
+
+/** @typedef {import('./contents.js').Entry} Entry */
+/** @typedef {'stay' | 'visit' | 'operation' | 'procedure' | 'letter'} Kind */
+/**
+ * @typedef {object} CareEvent
+ * @property {Kind} kind
+ * @property {string} title
+ * @property {string[]} notes
+ * @property {string} start Empty if it is not stated.
+ * @property {string} end
+ * @property {boolean} goesOn
+ * @property {string} hospital
+ * @property {string} record
+ */
+
+// HL7's classes of encounters: inpatient, emergency, observation and short stay.
+const STAYS = ['IMP', 'ACUTE', 'NONAC', 'EMER', 'OBSENC', 'SS'];
+const NEVER_HAPPENED = ['cancelled', 'planned', 'not-done', 'preparation', 'superseded'];
+const AS_EXPECTED = ['finished', 'completed', 'current', 'final'];
+const LETTERS = ['DocumentReference', 'Composition', 'ClinicalImpression', ''];
+const DAY_MS = 86_400_000;
+const TICKS_MAX = 6;
+
+/**
+ * @param {Entry} entry
+ * @param {string} title
+ * @returns {Kind | null}
+ */
+function kindOf({ type, resource }, title) {
+  if (type === 'Encounter') return STAYS.includes(string(resource.class?.code).toUpperCase()) || resource.hospitalization ? 'stay' : 'visit';
+  if (type === 'Procedure') return isOperation(title) ? 'operation' : isRoutine(title) ? null : 'procedure';
+  return LETTERS.includes(type) ? 'letter' : null;
+}
+
+/**
+ * Return the events, the newest first, and those without a date last.
+ * @param {Entry[]} entries
+ * @returns {CareEvent[]}
+ */
+export function eventsOf(entries) {
+  return entries.filter((entry) => !isWithdrawn(entry) && !NEVER_HAPPENED.includes(entry.resource.status)).flatMap((entry) => {
+    const { resource, type, when, hospital, record } = entry;
+    const title = named({ text: readable(resource).title });
+    const kind = kindOf(entry, title);
+    if (!kind) return [];
+    const end = string((resource.period ?? resource.performedPeriod)?.end);
+    const status = AS_EXPECTED.includes(resource.status) ? '' : statusWords(resource.status);
+    return [{
+      kind, hospital, record, title: title && title !== type ? title : words(`timeline.kind.${kind}`),
+      start: instant(when) ? when : '', end: instant(end) > instant(when) ? end : '', goesOn: resource.status === 'in-progress' && !end,
+      notes: unique([...list(resource.reasonCode).map(named), status, unknownWords([entry])]),
+    }];
+  }).sort((a, b) => Number(!a.start) - Number(!b.start) || instant(b.start) - instant(a.start));
+}
+
+/**
+ * Return the first days of some months between two moments, at even steps.
+ * @param {number} from
+ * @param {number} to
+ */
+function ticksBetween(from, to) {
+  const months = (to - from) / (30.44 * DAY_MS);
+  const step = [1, 3, 6, 12, 24, 60, 120, 240].find((each) => months / each <= TICKS_MAX) ?? Math.ceil(months / 12 / TICKS_MAX) * 12;
+  const first = new Date(from);
+  const ticks = [];
+  for (let month = (Math.floor((first.getUTCFullYear() * 12 + first.getUTCMonth()) / step) + 1) * step; ; month += step) {
+    const at = new Date(0).setUTCFullYear(Math.floor(month / 12), month % 12);
+    if (!(at <= to)) return ticks;
+    ticks.push({ at, isYear: step >= 12 });
+  }
+}
+
+/**
+ * Return the events of the last `years`, and their lanes. Places are percentages of the width.
+ * @param {CareEvent[]} all
+ * @param {string} now
+ * @param {number} years
+ */
+export function timelineOf(all, now, years = Infinity) {
+  const endOf = (/** @type {CareEvent} */ { start, end, goesOn }) => instant(goesOn ? now : end || start);
+  const since = instant(now) - years * 365.25 * DAY_MS;
+  const events = all.filter((each) => !each.start || endOf(each) >= since);
+  const dated = events.filter(({ start }) => start);
+  const to = dated.reduce((last, each) => Math.max(last, endOf(each)), instant(now));
+  const from = Number.isFinite(since) ? since : dated.reduce((first, { start }) => Math.min(first, instant(start)), to - 60 * DAY_MS);
+  const placeOf = (/** @type {number} */ at) => 2 + (96 * (Math.max(at, from) - from)) / (to - from);
+  /** @type {[string, CareEvent[]][]} */
+  const byHospital = [...grouped(dated, (/** @type {CareEvent} */ { hospital }) => hospital)];
+  return {
+    events,
+    ticks: ticksBetween(from, to).map((tick) => ({ ...tick, place: placeOf(tick.at) })),
+    lanes: byHospital.sort(([a], [b]) => a.localeCompare(b)).map(([hospital, its]) => ({
+      hospital, marks: its.map((event) => ({ event, from: placeOf(instant(event.start)), to: placeOf(endOf(event)) })),
+    })),
+  };
+}
