@@ -57,7 +57,7 @@ _SECTIONS = {
     cls=Noun, sections=_SECTIONS, elsewhere={"import": "cli.catalog:import_products", "names": "cli.catalog:names"}
 )
 def product() -> None:
-    """Track packs and devices from their maker to the patient, and check them."""
+    """Track packs and devices from their manufacturer to the patient, and check them."""
 
 
 @product.command(
@@ -417,7 +417,7 @@ def receive(session: Session, shipment: str, refuse: bool, goods: dict[str, Any]
     """Accept a shipment to this member. product shipments lists them.
 
     If only a part of it has arrived, name these packs and containers. The rest stays on its way, and --refuse sends it
-    back. Under protocol version 0 the rest goes back to its sender at once.
+    back.
     """
     found, part = find_id(session, IdKind.HOLDING, shipment), _if_any(goods)
     if refuse and part:
@@ -432,8 +432,7 @@ def receive(session: Session, shipment: str, refuse: bool, goods: dict[str, Any]
 def cancel(session: Session, shipment: str, goods: dict[str, Any]) -> Answer:
     """Cancel a shipment of this member that never left, or only the packs and containers that did not.
 
-    This works until the receiver has accepted the goods. Under protocol version 0 its node has to be running, and the
-    rest gets a new number.
+    This works until the receiver has accepted the goods.
     """
     return _act(
         session, "cancel", _if_any(goods) | {"shipment": find_id(session, IdKind.HOLDING, shipment)}, "shipment"
@@ -447,7 +446,7 @@ def lost(session: Session, shipment: str) -> Answer:
     """Report a shipment as lost or stolen, as its sender or its receiver.
 
     All its packs that are still on their way go into quarantine. For single packs, use product quarantine --reason
-    missing. Requires protocol version 3.
+    missing.
     """
     return _act(session, "lost", {"shipment": find_id(session, IdKind.HOLDING, shipment)}, "shipment")
 
@@ -524,7 +523,6 @@ def undo(
 
     Use it only if the packs never left the house: they can be dispensed again at once. Destroyed packs cannot be
     returned. --quantity means the last packs that --patient or --ward got, or else the last decommissioned ones.
-    Requires protocol version 1.
     """
     who, ward = recipient["who"], recipient["ward"]
     if (who and ward) or (numbers and (who or ward)):
@@ -542,8 +540,7 @@ def uncommission(session: Session, pack: One) -> Answer:
     """Undo a mistaken commission. Name one of its packs, and all of them are removed.
 
     It is refused if any of them was shipped or used, or is in a closed container. The serial numbers can then be
-    commissioned again. For goods without serial numbers, name the lot: that means its newest commission. Requires
-    protocol version 1.
+    commissioned again. For goods without serial numbers, name the lot: that means its newest commission.
     """
     return _act(session, "uncommission", pack._asdict())
 
@@ -560,7 +557,7 @@ def correct_lot(session: Session, pack: One, new_lot: str, new_expiry_s: int | N
     """Correct the lot number of a commission, as its maker. Name one of its packs, and all of them are corrected.
 
     This works wherever the packs are. Recalled packs stay recalled. For goods without serial numbers, name the lot:
-    that means its newest commission. Requires protocol version 3.
+    that means its newest commission.
     """
     return _act(session, "correct-lot", pack._asdict() | {"new_lot": new_lot, "new_expiry_s": new_expiry_s})
 
@@ -584,7 +581,7 @@ def correct_lot(session: Session, pack: One, new_lot: str, new_expiry_s: int | N
 def derive(session: Session, gtin: str, lot: str, sources: tuple[tuple[str, str], ...]) -> Answer:
     """State which lots a lot was made from, so that their recalls reach it.
 
-    All members can read this, and it cannot be undone. Requires protocol version 3.
+    All members can read this, and it cannot be undone.
     """
     named = [{"gtin": product, "lot": number} for product, number in sources]
     return _act(session, "derive", {"gtin": gtin, "lot": lot, "sources": named})
