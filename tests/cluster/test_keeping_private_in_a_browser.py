@@ -63,9 +63,13 @@ def test_a_topic_is_withheld_at_every_hospital_until_its_switch_is_turned_off(ne
         check(phone)
         phone.press("#emergency-mental-sure")
         phone.see("#said", "also in an emergency")
-        assert [(each["provision"], each["emergency"]) for each in exclusions(network)] == [
-            (of_page["provision"], True)
-        ]
+        (stricter,) = exclusions(network)
+        assert (stricter["provision"], stricter["emergency"]) == (of_page["provision"], True)
+
+        # This page does not know yet what she has just chosen elsewhere, and must not weaken it.
+        network.ask("consent", "exclude", "--sensitivity", "HIV", "--emergency", *as_pia)
+        phone.press("#topic-hiv")
+        phone.see("#emergency-hiv[aria-checked=true]")
 
         turn_it_off_at_another_hospital(phone, network, pages["west"])
         assert kinds_shown(ward, network, pages["south"]) == ["condition", "procedure"]

@@ -90,7 +90,9 @@ def register_at_the_desk(desk: Browser, photo: Path, code: str, letters: str) ->
     assert "did:" not in desk.see("main")
     desk.press("#next-person")
     search(desk, "lind", "1950-02-03")
-    desk.see(".person", "Has an account")
+    desk.press(".person", "Has an account")
+    desk.press("#lost-key")
+    desk.see("#visitor .qr")
     check(desk)
 
 

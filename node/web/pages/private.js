@@ -10,7 +10,7 @@ import { counted, isStanding } from './names.js';
 import { whose } from './provisions.js';
 import { html, omitted, stateful } from './template.js';
 import { recordsOf, stateOf, TOPICS } from './topics.js';
-import { doing, h, say } from './view.js';
+import { doing, h, present, say } from './view.js';
 
 /**
  * @typedef {import('./topics.js').Topic} Topic
@@ -80,20 +80,20 @@ async function exclude(here, { labels, categories }, emergency) {
 }
 
 /**
- * What a button does that sets a topic: `emergency` is its new choice about emergencies, or null to end it.
+ * What a button does that sets a topic. `on` keeps a choice about emergencies that exists; the other two make one.
  * @param {Page} page
  * @param {Topic} topic
- * @param {boolean | null} emergency
+ * @param {'on' | 'off' | 'always' | 'exceptInEmergencies'} wish
  */
-const setting = ({ here, update }, topic, emergency) => doing(async (/** @type {HTMLElement} */ button) => {
+const setting = ({ here, update }, topic, wish) => doing(async (/** @type {HTMLElement} */ button) => {
   const place = button.closest('li');
   say(words('app.signing'));
   // Another device may have changed it since this page was drawn.
   const { own } = stateOf(topic, await consentsOf(here));
-  const kept = own.find((each) => each.emergency === emergency);
+  const kept = own.filter(({ emergency }) => wish === 'on' || wish === (emergency ? 'always' : 'exceptInEmergencies'));
   // The new exclusion comes first, so that the topic is never open in between.
-  const notes = emergency === null || kept ? [] : await exclude(here, topic, emergency);
-  for (const { consent } of own.filter((each) => each !== kept)) await endExclusion(here.me, here.network, rawId(LETTERS.exclusion, consent));
+  const notes = wish === 'off' || kept.length ? [] : await exclude(here, topic, wish === 'always');
+  for (const { consent } of own.filter((each) => !kept.includes(each))) await endExclusion(here.me, here.network, rawId(LETTERS.exclusion, consent));
   const consents = await consentsOf(here);
   update({ consents, asking: '' });
   const { isOn, isInEmergencies } = stateOf(topic, consents);
@@ -140,7 +140,7 @@ function confirmation({ state, update }, id, question, yes, act) {
 function row(page, topic) {
   const { isOn, isFixed, isPartly, isInEmergencies } = stateOf(topic, page.state.consents);
   const [id, emergencyId] = [`topic-${topic.name}`, `emergency-${topic.name}`];
-  const flip = isFixed ? null : isOn ? askingFirst(page, id) : setting(page, topic, false);
+  const flip = isFixed ? null : isOn ? askingFirst(page, id) : setting(page, topic, 'on');
   const records = page.records && recordsOf(topic, page.records);
   // No emergency opens genetic results.
   const hasChoice = isOn && !isFixed && !topic.categories.length;
@@ -148,13 +148,13 @@ function row(page, topic) {
     <button class="switch" id=${id} role="switch" aria-checked=${String(isOn)} aria-disabled=${String(isFixed)} @click=${flip}>
       <span><strong>${words(`topic.${topic.name}`)}</strong><small>${words(`topicHint.${topic.name}`)}</small></span>
     </button>
-    ${confirmation(page, id, words('private.offQuestion'), words('private.offSure'), setting(page, topic, null))}
+    ${confirmation(page, id, words('private.offQuestion'), words('private.offSure'), setting(page, topic, 'off'))}
     ${isFixed || isPartly ? html`<p class="soft">${words(isFixed ? 'private.fixed' : 'private.partly')} <a href="#allowed">${words('private.back')}</a></p>` : omitted}
     ${hasChoice ? html`<button class="switch minor" id=${emergencyId} role="switch" aria-checked=${String(isInEmergencies)}
-        @click=${isInEmergencies ? setting(page, topic, false) : askingFirst(page, emergencyId)}>
+        @click=${isInEmergencies ? setting(page, topic, 'exceptInEmergencies') : askingFirst(page, emergencyId)}>
         <span>${words('private.emergency')}<small>${words(isInEmergencies ? 'private.emergencyShut' : 'private.emergencyOpen')}</small></span>
       </button>
-      ${confirmation(page, emergencyId, words('private.emergencyQuestion'), words('private.emergencySure'), setting(page, topic, true))}` : omitted}
+      ${confirmation(page, emergencyId, words('private.emergencyQuestion'), words('private.emergencySure'), setting(page, topic, 'always'))}` : omitted}
     ${records?.length ? preview(page.here, records) : records ? html`<p class="soft count">${words('private.noRecords')}</p>` : omitted}
   </li>`;
 }
@@ -191,7 +191,7 @@ function titles(here, records) {
     const [{ failures, openRecords }, { ownPurpose }] = await Promise.all([import('./record_list.js'), import('./my_records.js')]);
     const failed = await openRecords(here, unread().slice(0, OPENED_AT_ONCE), ownPurpose(here), told);
     told.replaceChildren(...failures(here, failed));
-    list.replaceChildren(...h('ul', {}, records.filter(({ record }) => here.opened.has(record)).map(line)).children);
+    list.replaceChildren(...present(records.filter(({ record }) => here.opened.has(record)).map(line)));
     more.hidden = !unread().length;
   }) }, words('app.more'));
   more.click();

@@ -32,10 +32,10 @@ const within = (some, all) => some.every((each) => all.includes(each));
  * @param {Topic} topic
  */
 function coversAll({ status, withheld, provision }, { labels, categories }) {
-  const { purposes, records, provisions, days, tags } = provision;
+  const { purposes = [], records, provisions, days, tags } = provision;
   const isLimited = [actorsOf(provision), purposes, records, provisions].flat().length > 0 || days.start || days.end;
   return status === 'active' && !withheld && !isLimited && isToRead(provision)
-    && (!tags.length || (labels.length > 0 && within(labels, provision.labels)))
+    && (!tags.length || (labels.length > 0 && within(labels, provision.labels ?? [])))
     && (!provision.categories.length || (categories.length > 0 && within(categories, provision.categories)));
 }
 
@@ -45,7 +45,7 @@ function coversAll({ status, withheld, provision }, { labels, categories }) {
  * @param {Topic} topic
  */
 export function isSwitch(exclusion, topic) {
-  const { actions, period, labels, categories } = exclusion.provision;
+  const { actions = [], period, labels = [], categories } = exclusion.provision;
   return exclusion.kind === 'exclusion' && coversAll(exclusion, topic) && !actions.length && !period.end
     && labels.length === topic.labels.length && categories.length === topic.categories.length;
 }
@@ -60,7 +60,7 @@ export function stateOf(topic, consents) {
   const exclusions = consents.filter((each) => each.kind === 'exclusion' && isStanding(each));
   const covering = exclusions.filter((each) => coversAll(each, topic));
   const own = covering.filter((each) => isSwitch(each, topic));
-  const isNamed = exclusions.some(({ provision }) => [...provision.labels, ...provision.categories]
+  const isNamed = exclusions.some(({ provision }) => [...provision.labels ?? [], ...provision.categories]
     .some((each) => topic.labels.includes(each) || topic.categories.includes(each)));
   return {
     own, isOn: covering.length > 0, isFixed: covering.length > own.length, isPartly: isNamed && !covering.length,

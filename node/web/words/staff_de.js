@@ -7,7 +7,7 @@ export default {
   'nav.readings': 'Zugriffe',
   'nav.disclosures': 'Auskunft',
   'nav.network': 'Netz',
-  'page.desk': 'Jemanden registrieren',
+  'page.desk': 'Empfang',
   'nav.desk': 'Empfang',
 
   'page.vouch': 'Notfall von Kollegen bestätigen',

@@ -7,7 +7,7 @@ export default {
   'nav.readings': 'Readings',
   'nav.disclosures': 'Disclosures',
   'nav.network': 'Network',
-  'page.desk': 'Register a patient',
+  'page.desk': 'Desk',
   'nav.desk': 'Desk',
 
   'page.vouch': 'Confirm a colleague\'s emergency',

@@ -301,7 +301,7 @@ test('a patient cannot let somebody in by a code that opens nothing', async () =
   };
   const drawing = await page('let_in', answers);
   assert.doesNotMatch(drawing.textContent, /Person …/);
-  const [button] = drawing.all('.take');
+  const [, button] = drawing.all('.take');
   const did = 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDooWp';
   const { form } = button;
   form.elements.code.value = did;

@@ -1,7 +1,7 @@
 // The desk: first the person, then the code on their phone, then one confirmation.
 import { post } from '../../js/node.js';
 import { words } from '../../words/words.js';
-import { codeField } from '../codes.js';
+import { codeField, codeImage } from '../codes.js';
 import { html, omitted } from '../template.js';
 import { doing, h, say } from '../view.js';
 import { checkCard, readScan } from './desk_codes.js';
@@ -19,13 +19,15 @@ export function show(here) {
       <div class="stack no-print">
         <section class="card stack"><h2>${words('desk.who')}</h2>
           ${finder(here, 'find-person', (visitor) => desk.open(visitor), () => desk.close())}</section>
-        <div><details><summary>${words('unclaimed.object')}</summary>${objectionForm(here)}</details>
-          <details><summary>${words('desk.lost')}</summary><ol class="steps tight">
-            ${['desk.lostDevice', 'desk.lostHelpers', 'desk.lostWait', 'desk.lostAlone'].map((key) => html`<li>${words(key)}</li>`)}</ol></details></div>
+        <details><summary>${words('unclaimed.object')}</summary>${objectionForm(here)}</details>
       </div>
       ${desk.place}
     </div>${desk.memory}`;
 }
+
+const lostSteps = () => html`<ol class="steps tight">
+    ${['desk.lostDevice', 'desk.lostHelpers', 'desk.lostWait'].map((key) => html`<li>${words(key)}</li>`)}</ol>
+  <p class="soft">${words('desk.lostAlone')}</p>`;
 
 /** The person at the desk, and the step that the clerk is at. */
 class Desk {
@@ -69,8 +71,8 @@ class Desk {
     };
     this.memory.elements.chosen.value = person.number;
     put(this.place, html`<section class="card stack">
-      <div class="visitor no-print"><div><h2>${nameOf(person)}</h2><p class="soft">${factsOf(person)}</p></div>
-        ${statusOf(file)}<button class="plain" id="next-person" @click=${next}>${words('desk.nextPerson')}</button></div>
+      <div class="visitor no-print"><h2>${nameOf(person)}</h2>${statusOf(file)}
+        <button class="plain" id="next-person" @click=${next}>${words('desk.nextPerson')}</button><p class="soft">${factsOf(person)}</p></div>
       ${this.#step}</section>`);
     this.#scan(visitor);
   }
@@ -105,6 +107,8 @@ class Desk {
       say(words('desk.saved'));
     }));
     const addChild = () => this.#go(visitor, 'family.add', familySteps(here, person));
+    const lost = doing(async () => this.#go(visitor, 'desk.lost',
+      [lostSteps(), await codeImage(String(person.patient), words('desk.theirCode'))]));
     this.memory.elements.scanned.value = '';
     put(this.#step, html`<form class="stack" id="desk" @submit=${read}>
         <p>${words(hasAccount ? 'desk.how.account' : file ? 'desk.how.unclaimed' : 'desk.how.none')}</p>
@@ -112,7 +116,8 @@ class Desk {
         <div class="row"><button class="main">${words('app.next')}</button></div>
       </form>
       <div class="row others">
-        ${hasAccount ? html`<button id="add-child" @click=${addChild}>${words('family.add')}</button>`
+        ${hasAccount ? html`<button id="add-child" @click=${addChild}>${words('family.add')}</button>
+          <button id="lost-key" @click=${lost}>${words('desk.lostKey')}</button>`
     : html`<button id="to-letter" @click=${doing(() => this.#letter(visitor))}>${words(file ? 'desk.showLetter' : 'desk.noPhone')}</button>`}
         <button id="correct" @click=${correct}>${words('desk.correct')}</button>
       </div>
