@@ -660,8 +660,8 @@ class NewRecords:
         Without ``once``, it is a new record that is as strict as those with the same content; 409 if they are erased.
 
         With ``several``, the body is a MessagePack array of up to 50 contents of the patient, of at most 16 MiB. Each
-        is a map (``node.api.record``), and is added as with ``once``. From protocol version 2 on, one
-        transaction registers all new ones, or none.
+        is a map (``node.api.record``), and is added as with ``once``. One transaction registers all new ones,
+        or none.
         """
         system, wishes = _system(request, system), self._wishes(request, Wishes(go_on, dry_run, again, basis, by))
         if several:

@@ -588,7 +588,7 @@ FIGURES = {
     "backup_failed": Figure("1 if the last backup failed, or lacks records."),
     "records_missing": Figure("Records that samples, reads or `vault verify` have found missing or damaged."),
     "records_refused": Figure("Accepted records that the ledger has refused after their sender had stopped waiting."),
-    "older_programs": Figure("Programs that wrote lately, and that a proposed or current version refuses."),
+    "older_programs": Figure("Programs that wrote lately, and cannot verify a proposed or current version."),
     "enrolments_ending": Figure("Practitioners whose enrolment ends within 30 days."),
     "mail_waiting": Figure("Messages to patients that the mail server has not accepted yet."),
     "mail_delay_seconds": Figure("How long the oldest message to a patient has waited."),

@@ -14,6 +14,7 @@ from tests.support.source_tree import PACKAGES, ROOT, files, shown, syntax_of
 
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
+SECTION = re.compile(r"(docs/[\w/-]+\.md), ([A-Z][\w ]+)")
 CODE = re.compile(r"^( *)```.*?^\1```$", re.MULTILINE | re.DOTALL)
 SOURCE_PATH = re.compile(rf"(?<![\w/.-])(?:{'|'.join(PACKAGES)}|tests|scripts|configs)/[\w./-]*[\w/](?![\w./-]*[*…])")
 
@@ -46,6 +47,19 @@ def test_every_link_between_the_pages_leads_to_a_file_and_to_a_heading_in_it() -
                 broken.append(f"{shown(page)}: {link}")
 
     assert broken == []
+
+
+def test_every_section_that_a_message_or_comment_names_is_a_heading_of_its_page() -> None:
+    sources = [path for package in PACKAGES for path in files(ROOT / package) if path.suffix in (".py", ".js")]
+    named = {found for path in sources for found in SECTION.findall(path.read_text("utf-8"))}
+
+    missing = [
+        f"{page}, {section}"
+        for page, section in named
+        if not any(each.startswith(section.strip()) for each in HEADING.findall((ROOT / page).read_text("utf-8")))
+    ]
+
+    assert (len(named) > 20, missing) == (True, [])
 
 
 def test_every_path_in_the_sources_that_a_page_names_exists() -> None:
