@@ -23,7 +23,7 @@ _SCAN = """
       if (!verdict.classList[1]) return;
       watching.disconnect();
       done([verdict.textContent.includes(serial) ? verdict.classList[1] : 'missed', performance.now() - began]);
-    }).observe(verdict, { childList: true });
+    }).observe(verdict, { attributes: true, characterData: true, childList: true, subtree: true });
     field.value = text;
     field.dispatchEvent(new KeyboardEvent('keydown', { key: 'Enter', bubbles: true }));"""
 

@@ -1,6 +1,7 @@
 """Two pharmacists at the counter's page, with simulated scanners and a simulated camera."""
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -10,10 +11,12 @@ from tests.cluster.measure_counter import code_of, open_counter, scan_all
 from tests.cluster.test_pages_in_a_browser import DESKTOP, PHONE, check
 from tests.cluster.test_staff_logins_in_a_browser import log_in
 from tests.support.browser import Browser, browsing
-from tests.support.operators import Trade, pack
+from tests.support.operators import Trade
+from tests.support.patience import until
 from tests.support.running_network import RunningNetwork, running_network
 from tests.support.small_ledger import Actor
 from tests.support.supply import GTIN, LOT
+from tests.support.traders import SSCC
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -72,7 +75,9 @@ def recall(network: RunningNetwork, *serial: str) -> None:
     network.ask("product", "recall", "--gtin", GTIN, "--lot", LOT, *serial, "--class", "1", "--node", "south")
 
 
-def test_pharmacists_give_out_undo_and_see_recalls_also_while_the_node_is_cut_off(network: RunningNetwork) -> None:
+def test_pharmacists_give_out_undo_and_see_recalls_also_while_the_node_is_cut_off(
+    network: RunningNetwork, tmp_path: Path
+) -> None:
     with browsing() as pc:
         open_counter(pc, network, [f"000{number}" for number in range(1, 8)])
         Trade(network).decide("regulator", "south")
@@ -84,14 +89,16 @@ def test_pharmacists_give_out_undo_and_see_recalls_also_while_the_node_is_cut_of
         log_in(pc, "Omar Haddad")
         undo_for_a_colleague_and_see_a_recall_arrive(pc, network)
         give_out_while_cut_off(pc, network)
-        fold_a_recall_away(pc, network)
+        finish_a_recall(pc, network)
+        receive_and_give_out_goods_by_lot(pc, network, tmp_path)
 
 
 def give_out_only_what_waits(pc: Browser) -> None:
     assert [colour for colour, _ in scan_all(pc, ["9999", "0001", "0002", "0003"])] == ["red", *["green"] * 3]
     pc.see("#give-all", "3 packs")
     check(pc)
-    press(pc, TAB * 4 + ENTER)  # From the field, past "Give out all", the camera and "Give out", to "Put back".
+    pc.see("#verdict", "Unnamed product")
+    press(pc, TAB * 4 + ENTER)  # From the field, past the camera, "Give out all" and "Give out", to "Put back".
     pc.see("#packs li", "0003 in stock")
     press(pc, ENTER)
     pc.see("#verdict", "2 packs were given out")
@@ -112,7 +119,7 @@ def give_out_only_what_waits(pc: Browser) -> None:
 def read_with_other_keyboards_and_the_camera(pc: Browser) -> None:
     code = f"01{GTIN}10{LOT}{GS}210004"
     type_as_scanner(pc, code, "German, Austrian")
-    pc.see("#verdict.amber", "The scanner types wrong signs")
+    pc.see("#verdict.amber", "Set up my scanner")
     for layout in ("German, Austrian", "French", "Spanish", "Czech", "Russian", "Greek"):
         type_as_scanner(pc, pc.run_until_done(EVERY_SIGN), layout)
         pc.see("#verdict", "understands your scanner")
@@ -144,7 +151,7 @@ def undo_for_a_colleague_and_see_a_recall_arrive(pc: Browser, network: RunningNe
     pc.press("#recipient button")
     recall(network, "--serial", "0002")
     pc.see("#verdict.red", "Recalled")
-    pc.see("#notices", "Still on your shelf: 0002")
+    pc.see("#notices", "Still in your stock: 0002")
     check(pc, "give.* 400")
 
 
@@ -169,20 +176,73 @@ def give_out_while_cut_off(pc: Browser, network: RunningNetwork) -> None:
     network.ask("testnet", "heal")
     pc.see("#packs li", "0005 You gave it out")
     pc.see("#packs li", "0004 Recalled. Do not use it. You gave it out")
-    pc.see(f"#notices a[href='#patient/{patient}']")
     assert Trade(network).verdict("west", "0005") == "dispensed"
+    pc.press("#notices a")
+    pc.see(f"#recalls a[href='#patient/{patient}']")
 
 
-def fold_a_recall_away(pc: Browser, network: RunningNetwork) -> None:
+def finish_a_recall(pc: Browser, network: RunningNetwork) -> None:
     pc.resize(*PHONE)
     pc.press("#foot button", "Deutsch")
-    pc.see("#notices", "Noch in Ihrem Regal: 0002")
+    pc.see("#recalls .shelf", "Seriennummern: 0002")
+    for done, kind in enumerate(("shelf", "patient"), 1):
+        pc.press(f"#recalls .{kind} button", "Erledigt")
+        pc.see("#recalls .progress", f"{done} von 2")
     check(pc)
-    Trade(network).do("north", "decommission", *pack("0002"), "--how", "destroyed")
     pc.run("location.reload()")
-    pc.press("#notices .fold")
-    pc.see("#notices summary", "Ein früherer Rückruf")
-    check(pc)
+    pc.see("#recalls summary", "Ein erledigter Rückruf")
+    pc.press(".pharmacy a[href='#counter']")
+    pc.see("#verdict")
+    assert pc.run("return document.querySelector('#notices').innerText.trim()") == ""
     recall(network)
-    pc.see("#notices", "Noch in Ihrem Regal: 0006, 0007")
+    pc.see("#notices", "Noch in Ihrem Bestand: 0002, 0006, 0007")
     check(pc)
+    pc.press("#foot button", "English")
+
+
+def receive_and_give_out_goods_by_lot(pc: Browser, network: RunningNetwork, folder: Path) -> None:
+    """North's screws come back to it through south, which sees what has arrived."""
+    trade, screws = Trade(network), ("--gtin", GTIN, "--lot", "S-9", "--quantity")
+    (folder / "names.csv").write_text(f"EAN;Name;Strength\n{int(GTIN)};Bone screw;3.5 mm")
+    network.ask("product", "import", str(folder / "names.csv"), "--node", "north")
+    trade.do("north", "commission", *screws, "10", "--expiry", "2099-12-31")
+    shipment = trade.do("north", "ship", "--to", "south", *screws, "10")["shipment"]
+    until(lambda: network.ask("product", "shipments", "--node", "south")["shipments"])
+    trade.do("south", "receive", shipment)
+    trade.do("south", "pack", "--sscc", SSCC, *screws, "4")
+    trade.do("south", "ship", "--to", "north", "--container", SSCC, *screws, "6", "--document", "PO-4711")
+    pc.resize(*DESKTOP)
+    pc.press(".pharmacy a[href='#receiving']")
+    pc.press(".shipment .choose")
+    pc.press(".shipment .some")
+    pc.see("#said", "Tick or count")
+    pc.run("document.querySelector('.shipment [type=number]').value = 2")
+    pc.press(".shipment .container label")
+    check(pc)
+    pc.press(".shipment .some")
+    pc.press("#containers button", "Unpack")
+    pc.see("#said", "unpacked")
+    pc.press(".shipment button", "Send back")
+    pc.press(".shipment .grave")
+    pc.see("#shipments", "No shipment")
+
+    pc.press(".pharmacy a[href='#counter']")
+    pc.write("#scan", f"(01){GTIN}(10)S-9" + ENTER)
+    assert "2099" in pc.see("#verdict.green", "Bone screw 3.5 mm")
+    pc.see("#custody li:nth-child(2)", "South")
+    pc.press(".counter .more")
+    pc.see("#give-all", "2 packs")
+    check(pc)
+    pc.press("#give-all")
+    pc.see("#verdict", "2 packs were given out")
+    pc.run("location.reload()")
+    pc.press("#packs .undo")
+    pc.see("#verdict", "back in stock")
+    assert "LOT!" not in pc.run("return document.body.innerHTML + JSON.stringify(sessionStorage)")
+    until(lambda: [screws_at(network, member) for member in ("north", "south")] == [5, 4])
+
+
+def screws_at(network: RunningNetwork, member: str) -> int:
+    return sum(
+        each["packs"] for each in network.ask("product", "stock", "--node", member)["lots"] if each["lot"] == "S-9"
+    )

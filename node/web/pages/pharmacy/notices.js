@@ -1,0 +1,46 @@
+// What the counter must attend to: recalls with open tasks, a missing connection, and packs that the ledger lacks.
+import { hasWords, time, words } from '../../words/words.js';
+import { html, omitted } from '../template.js';
+import { productName } from './goods.js';
+import { classOf, openTasks, shelfText } from './recalls.js';
+
+/**
+ * @typedef {{ serial: string | null, lot: string | null, given: string, refusal: string | null }} UnreportedPack
+ * @typedef {{ connected: boolean, recalls: import('./recalls.js').Recall[], unreported: UnreportedPack[] }} Notices
+ */
+
+const RECALLS_SHOWN_MAX = 3;
+
+/** @param {import('./recalls.js').Recall} recall */
+const recallNotice = (recall) => html`
+  <li>
+    <p><strong>${classOf(recall)}:</strong> ${productName(recall)}, ${words('goods.ofLot', { lot: recall.lot })}.
+      ${recall.recalled_packs ? shelfText(recall) : omitted}</p>
+    <a href="#recalls">${words('recalls.open', { count: openTasks(recall) })}</a>
+  </li>`;
+
+/** @param {UnreportedPack} pack */
+const refusedNotice = ({ serial, lot, given, refusal }) => html`
+  <li><p>
+    ${words('counter.refused', { pack: serial ?? words('goods.ofLot', { lot }), when: time(given) })}
+    ${hasWords(`trouble.${refusal}`) ? words(`trouble.${refusal}`) : omitted}
+  </p></li>`;
+
+/** @param {Notices} notices */
+export function noticeList({ connected, recalls, unreported }) {
+  const open = recalls.filter(openTasks);
+  const pending = unreported.filter(({ refusal }) => !refusal).length;
+  const more = open.length - RECALLS_SHOWN_MAX;
+  // Screen readers announce changes only in an element that was there before.
+  return html`
+    <div id="notices" role="status">
+      ${connected && !open.length && !unreported.length ? omitted : html`
+        <ul class="card alarm lines">
+          ${connected ? omitted : html`<li id="cut-off"><strong>${words('counter.cutOff')}</strong></li>`}
+          ${open.slice(0, RECALLS_SHOWN_MAX).map(recallNotice)}
+          ${more > 0 ? html`<li><a href="#recalls">${words('counter.moreRecalls', { count: more })}</a></li>` : omitted}
+          ${pending ? html`<li id="pending">${words('counter.pending', { count: pending })}</li>` : omitted}
+          ${unreported.filter(({ refusal }) => refusal).map(refusedNotice)}
+        </ul>`}
+    </div>`;
+}

@@ -1,0 +1,85 @@
+// The packs that were scanned at the counter, and who gets them.
+import { words } from '../../words/words.js';
+import { html, omitted } from '../template.js';
+import { productName } from './goods.js';
+import { isReady, isWaiting } from './till.js';
+import { sentenceOf } from './verdict.js';
+
+/**
+ * @typedef {import('./goods.js').Here} Here
+ * @typedef {import('./till.js').Row} Row
+ * @typedef {import('./till.js').Till} Till
+ */
+
+/**
+ * @param {Here} here
+ * @param {Row} row
+ */
+function statusOf(here, row) {
+  const { found } = row;
+  if (row.isBusy) return words('counter.busy');
+  if (row.isUnsure) return words('counter.unsure');
+  if (found.may_give || found.may_give_unchecked) return words(isWaiting(row) ? 'counter.waiting' : 'counter.inStock');
+  const isAlsoGiven = found.given && !['given-here', 'dispensed'].includes(found.answer);
+  return [found, ...(isAlsoGiven ? [{ ...found, answer: 'given-here' }] : [])].map((each) => sentenceOf(here, each)).join(' ');
+}
+
+/**
+ * @param {string} name
+ * @param {() => unknown} act
+ */
+const button = (name, act) => html`<button class=${name} @click=${act}>${words(`counter.${name}`)}</button>`;
+
+/**
+ * @param {Here} here
+ * @param {Till} till
+ * @param {Row} row
+ */
+function line(here, till, row) {
+  const { found, isBusy } = row;
+  return html`
+    <li class=${isBusy ? '' : found.colour}>
+      <div>
+        ${productName(found)}
+        <small><b>${found.serial ?? words('goods.ofLot', { lot: found.lot })}</b> ${statusOf(here, row)}</small>
+      </div>
+      <span class="row">
+        ${isWaiting(row) ? [
+    button(found.may_give ? 'give' : 'unchecked', () => till.give([row], !found.may_give)),
+    button('back', () => till.putBack([row]))] : omitted}
+        ${!isBusy && found.may_undo ? button('undo', () => till.undo(row)) : omitted}
+      </span>
+    </li>`;
+}
+
+/**
+ * What happens next: the button for all packs that wait, and their patient.
+ * @param {Here} here
+ * @param {Till} till
+ */
+export function nextStep(here, till) {
+  const [count, { row }] = [till.rows.filter(isReady).length, till.display];
+  const isCounted = row && isWaiting(row) && !row.found.serial;
+  return html`
+    <div class="row">
+      ${count ? html`<button id="give-all" class="main" @click=${() => till.giveAll()}>${words('counter.giveAll', { count })}</button>` : omitted}
+      ${isCounted ? button('more', () => till.scanned(row.code)) : omitted}
+      ${till.patient ? html`
+        <p id="recipient" class="row">
+          <strong>${words('counter.for', { who: here.names.patient(till.patient) })}</strong>
+          ${button('nobody', () => till.removePatient())}
+        </p>` : omitted}
+    </div>`;
+}
+
+/**
+ * @param {Here} here
+ * @param {Till} till
+ */
+export const packList = (here, till) => html`
+  <section class="card">
+    <h2>${words('counter.scanned')}</h2>
+    ${till.rows.length
+    ? html`<ol id="packs" class="lines">${till.rows.map((row) => line(here, till, row))}</ol>`
+    : html`<p class="soft">${words('counter.noPacks')}</p>`}
+  </section>`;

@@ -1,0 +1,119 @@
+// The list of work for each recall: clear the shelf, and tell the patients and wards that got the packs.
+import { time, words } from '../../words/words.js';
+import { html, omitted } from '../template.js';
+import { feedOf, framed, trying } from './frame.js';
+import { productName, someOf } from './goods.js';
+
+/**
+ * @typedef {import('./goods.js').Here} Here
+ * @typedef {import('./notices.js').Notices} Notices
+ * @typedef {import('./frame.js').Feed<Notices>} Feed
+ * @typedef {{ task: string, kind: string, who: string | null, done: string | null, done_by: string | null }} Task
+ * @typedef {object} Recall
+ * @property {string} gtin
+ * @property {import('./goods.js').Product | null} product
+ * @property {string} lot
+ * @property {number | null} level
+ * @property {string[]} shelf
+ * @property {number} recalled_packs
+ * @property {string[]} patients
+ * @property {string[]} possibly
+ * @property {Task[]} tasks
+ */
+
+const OWN_WARD = 'Counter'; // As in node/supply_chain/dispensing.py.
+
+/** @param {Recall} recall */
+export const openTasks = ({ tasks }) => tasks.filter(({ done }) => !done).length;
+/** @param {Recall} recall */
+export const classOf = ({ level }) => words(level ? 'recalls.class' : 'recalls.ofPacks', { level });
+/** @param {Recall} recall */
+export const shelfText = ({ shelf, recalled_packs: count }) =>
+  (shelf.length ? words('recalls.shelf', { serials: someOf(shelf) }) : words('recalls.shelfOfLot', { count }));
+
+/**
+ * @param {Here} here
+ * @param {Recall} recall
+ * @param {Task} task
+ */
+function taskText({ names }, recall, { kind, who }) {
+  const { shelf, recalled_packs: count } = recall;
+  if (kind === 'shelf') {
+    const serials = [...shelf, ...(shelf.length < count ? ['…'] : [])].join(', ');
+    return html`<b>${words('recalls.clear', { count })}</b>
+      <small>${shelf.length ? words('recalls.serials', { serials }) : words('recalls.wholeLot')}</small>`;
+  }
+  if (kind === 'patient') {
+    return html`<b>${words('recalls.tell')} <a href="#patient/${who}">${names.patient(who)}</a></b>
+      ${recall.possibly.includes(who ?? '') ? html`<small>${words('recalls.possibly')}</small>` : omitted}`;
+  }
+  return html`<b>${words(who === OWN_WARD ? 'recalls.withoutCode' : 'recalls.ward', { ward: who })}</b>`;
+}
+
+/**
+ * @param {Here} here
+ * @param {Feed} feed
+ * @param {Recall} recall
+ * @param {Task} task
+ */
+function taskLine(here, feed, recall, task) {
+  const { done, done_by: by } = task;
+  const mark = trying(() => feed.change('/v1/counter/tasks', { task: task.task, done: !done }));
+  const who = by ? here.names.person(by).name : words('recalls.operator');
+  return html`
+    <li class="${task.kind} ${done ? 'done' : ''}">
+      <div>${taskText(here, recall, task)}
+        ${done ? html`<small class="by">${words(by === here.me.did ? 'recalls.doneByYou' : 'recalls.doneBy', { when: time(done), who })}</small>` : omitted}
+      </div>
+      <button class=${done ? 'plain' : ''} @click=${mark}>${words(done ? 'recalls.reopen' : 'recalls.markDone')}</button>
+    </li>`;
+}
+
+/**
+ * @param {Here} here
+ * @param {Feed} feed
+ * @param {Recall} recall
+ */
+function recallCard(here, feed, recall) {
+  const [open, all] = [openTasks(recall), recall.tasks.length];
+  return html`
+    <section class="card recall">
+      <div class="row spread">
+        <div>
+          <h2>${productName(recall)}</h2>
+          <p class="soft"><span class="mark">${classOf(recall)}</span> ${words('goods.lot')} ${recall.lot}</p>
+        </div>
+        <label class="progress">${words('recalls.progress', { done: all - open, all })}<progress max=${all} value=${all - open}></progress></label>
+      </div>
+      <ul class="lines work">${recall.tasks.map((task) => taskLine(here, feed, recall, task))}</ul>
+    </section>`;
+}
+
+/** @param {Here} here */
+export async function show(here) {
+  // A recall stays in its place when its last task is done, so that a slip can be corrected.
+  const [wasOpen, asked] = [new Set(), new Set()];
+  let lacksNames = false;
+  const keyOf = (/** @type {Recall} */ { gtin, lot }) => `${gtin} ${lot}`;
+  /** @param {Notices} notices */
+  async function lookNames({ recalls }) {
+    const patients = recalls.flatMap((each) => each.patients).filter((did) => !asked.has(did));
+    const staff = recalls.flatMap(({ tasks }) => tasks.flatMap(({ done_by: by }) => by ?? []));
+    lacksNames = await Promise.all([here.names.lookPatients(patients), here.names.look(staff)]).then(([silent]) => silent.length > 0, () => true);
+    for (const did of lacksNames ? [] : patients) asked.add(did);
+  }
+  const { place } = await feedOf(here, '/v1/counter/notices', (/** @type {Notices} */ { connected, recalls }, feed) => {
+    for (const recall of recalls.filter(openTasks)) wasOpen.add(keyOf(recall));
+    const [open, finished] = [true, false].map((isOpen) => recalls.filter((each) => wasOpen.has(keyOf(each)) === isOpen));
+    const cards = (/** @type {Recall[]} */ some) => some.map((recall) => recallCard(here, feed, recall));
+    return html`
+      <div id="recalls" class="stack">
+        ${connected ? omitted : html`<p class="card alarm">${words('counter.cutOff')}</p>`}
+        ${lacksNames ? html`<p class="card">${words('recalls.namesMissing')}</p>` : omitted}
+        ${open.length ? cards(open) : html`<p class="none">${words('recalls.none')}</p>`}
+        ${finished.length ? html`
+          <details class="stack"><summary>${words('recalls.finished', { count: finished.length })}</summary>${cards(finished)}</details>` : omitted}
+      </div>`;
+  }, lookNames);
+  return framed('recalls', place);
+}

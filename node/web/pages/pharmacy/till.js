@@ -1,0 +1,243 @@
+// The packs that were scanned in this tab, and what the verdict is about. It draws nothing, and asks through `Link`.
+
+/**
+ * @typedef {{ text: string, sure: boolean, handover?: string }} Code
+ * @typedef {object} Verdict the answer of `GET /v1/counter/scan`
+ * @property {string} answer
+ * @property {string} colour
+ * @property {boolean} may_give
+ * @property {boolean} may_give_unchecked
+ * @property {boolean} may_undo
+ * @property {string} [gtin]
+ * @property {string} [serial]
+ * @property {string | null} [lot]
+ * @property {string | null} [expiry]
+ * @property {string} [expires]
+ * @property {import('./goods.js').Product | null} [product]
+ * @property {string} [given]
+ * @property {string | null} [given_by]
+ * @property {boolean} [reported]
+ * @property {string} [handover]
+ * @property {boolean} [unconfirmed]
+ * @property {string | null} [fault]
+ * @typedef {{ code: Code, found: Verdict, isInHand?: boolean, isBusy?: boolean, isUnsure?: boolean, scannedMs?: number }} Row
+ * @typedef {object} Display
+ * @property {string} colour
+ * @property {string} [sentence] the key of its words; without it or an `error`, it is the verdict on `found`
+ * @property {unknown} [error]
+ * @property {Verdict} [found]
+ * @property {Row} [row]
+ * @property {Row[]} [given]
+ * @typedef {object} Link
+ * @property {(code: Code) => Promise<Verdict>} ask
+ * @property {(act: string, pack: object) => Promise<Verdict>} change
+ * @property {(did: string) => void} checkPatient throws if the code is damaged
+ * @property {() => void} draw
+ * @property {() => void} noticesChanged
+ */
+
+const AGAIN_MS = 1000; // A scanner may read the same pack twice while it is held in front of it.
+const ROWS_MAX = 250;
+const KEPT_MAX = 20;
+const READY = { colour: '', sentence: 'counter.ready' };
+
+/**
+ * A pack waits from its scan until it is given out or put back. Nothing else makes it wait: Enter would give it out.
+ * @param {Row} row
+ */
+export const isWaiting = ({ isInHand, isBusy, found }) => Boolean(isInHand && !isBusy && (found.may_give || found.may_give_unchecked));
+/** @param {Row} row */
+export const isReady = (row) => isWaiting(row) && row.found.may_give;
+/** @param {Row} row */
+const isOnlyLot = ({ found }) => !found.serial && !found.handover;
+
+export class Till {
+  /** @type {Row[]} the newest first */
+  rows = [];
+  /** @type {Display} */
+  display = READY;
+  /** @type {string | null} */
+  patient = null;
+  #link;
+  #scans = Promise.resolve();
+  #unanswered = 0;
+
+  /** @param {Link} link */
+  constructor(link) {
+    this.#link = link;
+  }
+
+  /** The codes with which `restore` finds the last packs again. They name no patient. */
+  get kept() {
+    return this.rows.filter((row) => !isOnlyLot(row)).slice(0, KEPT_MAX).map(({ code }) => code).reverse();
+  }
+
+  /**
+   * List packs from before a reload, as they are now. None of them waits.
+   * @param {Code[]} codes
+   */
+  async restore(codes) {
+    const rows = await Promise.all(codes.map(async (code) => ({ code, found: await this.#link.ask(code) })));
+    for (const row of rows) if (!isOnlyLot(row)) this.#add(row);
+  }
+
+  /** @param {Display} display */
+  tell(display) {
+    this.display = display;
+    this.#link.draw();
+  }
+
+  /**
+   * Scans are answered in their order. A camera sees a pack again by accident, so it never gives one out or counts it twice.
+   * @param {Code} code
+   */
+  scanned(code, isByCamera = false, nowMs = performance.now()) {
+    this.#unanswered += 1;
+    this.#scans = this.#scans.then(() => this.#scan(code, isByCamera, nowMs))
+      .catch((error) => this.tell({ colour: 'amber', error })).finally(() => { this.#unanswered -= 1; });
+    return this.#scans;
+  }
+
+  /** Does nothing while a verdict is missing: "given out" would be taken for that pack. */
+  async giveAll() {
+    const ready = this.rows.filter(isReady).reverse();
+    if (ready.length && !this.#unanswered) await this.give(ready);
+  }
+
+  /** Begin with the next person: no pack waits, and no patient is chosen. */
+  clear() {
+    this.patient = null;
+    this.putBack(this.rows.filter(isWaiting));
+    this.tell(READY);
+  }
+
+  removePatient() {
+    this.patient = null;
+    this.tell(this.display.found ? this.display : READY);
+  }
+
+  /** @param {Row[]} rows */
+  putBack(rows) {
+    for (const row of rows) row.isInHand = false;
+    this.rows = this.rows.filter((row) => !(rows.includes(row) && isOnlyLot(row) && !row.isUnsure));
+    this.tell(rows.some((row) => row === this.display.row) ? READY : this.display);
+  }
+
+  /** Check the packs again that wait or are not reported, because a recall has arrived or the connection has changed. */
+  async refresh() {
+    await Promise.all(this.rows.filter((row) => isWaiting(row) || row.found.reported === false).map(async (row) => {
+      const before = row.found;
+      const found = await this.#link.ask(row.code);
+      if (row.isBusy || row.found !== before || !found.gtin) return;
+      row.found = found;
+      // The pharmacist was told to check it later, and may have put it aside.
+      if (found.may_give && !before.may_give) row.isInHand = false;
+      const isShown = this.display.row === row;
+      if (found.may_give && isShown && !row.isInHand) this.tell(READY);
+      else if (!found.may_give && (isShown || (before.may_give && !this.#unanswered))) this.#tellOf(row);
+      else this.#link.draw();
+    }));
+  }
+
+  /** @param {Row[]} rows */
+  async give(rows, unchecked = false) {
+    const { patient, display } = this;
+    const giving = rows.map((row) => this.#change(row, 'give', { patient, unchecked }));
+    // The next pack may be for the next person in the queue.
+    if (!this.rows.some(isWaiting)) this.patient = null;
+    if ((await Promise.all(giving)).every(Boolean)) {
+      const sentence = rows[0].found.reported ? 'counter.done' : 'counter.doneUnchecked';
+      // A verdict on a later scan stays.
+      if (display === this.display) this.display = { colour: '', sentence, given: rows };
+    } else if (this.patient && this.patient !== patient) this.putBack(rows);
+    else this.patient = patient; // The next try is for the same patient.
+    this.#link.draw();
+    if (unchecked) this.#link.noticesChanged();
+  }
+
+  /** @param {Row} row */
+  async undo(row) {
+    if (!(await this.#change(row, 'undo'))) return;
+    // A recalled pack must not go back to the shelf.
+    this.#tellOf(row, row.found.colour === 'red' ? {} : { colour: '', sentence: 'counter.undone' });
+    this.#link.noticesChanged();
+  }
+
+  /**
+   * @param {Row} row
+   * @param {Partial<Display>} instead
+   */
+  #tellOf(row, instead = {}) {
+    this.tell({ colour: row.found.colour, found: row.found, row, ...instead });
+  }
+
+  /**
+   * @param {Code} code
+   * @param {boolean} isByCamera
+   * @param {number} nowMs
+   */
+  async #scan(code, isByCamera, nowMs) {
+    const text = code.text.trim();
+    if (text.startsWith('did:key:')) {
+      this.patient = null; // If this code is damaged, the packs must not go to the previous patient.
+      this.#link.checkPatient(text);
+      this.patient = text;
+      this.tell({ colour: '', sentence: 'counter.chosen' });
+      return;
+    }
+    const same = this.rows.filter((row) => row.code.text === code.text);
+    // Without a serial number, the same code is the next pack.
+    const before = same.find((row) => row.found.serial && (row.isBusy || (isReady(row) && !isByCamera)));
+    if (before) {
+      if (!before.isBusy && nowMs - (before.scannedMs ?? 0) > AGAIN_MS) this.give([before]);
+      return;
+    }
+    // The colour of the previous pack must not be taken for this one's.
+    this.tell({ colour: '', sentence: 'counter.checking' });
+    const found = await this.#link.ask(code);
+    const row = { code, found, isInHand: true, scannedMs: nowMs };
+    if (found.gtin) this.#add(row, isByCamera ? same.find(isWaiting) : undefined);
+    this.#tellOf(row);
+  }
+
+  /**
+   * @param {Row} row
+   * @param {Row} [replaced]
+   */
+  #add(row, replaced) {
+    const { gtin, serial, lot } = row.found;
+    const isIdle = (/** @type {Row} */ each) => !isWaiting(each) && !each.isBusy && !each.isUnsure;
+    const isSame = (/** @type {Row} */ each) => each.found.gtin === gtin
+      && (serial ? each.found.serial === serial : isOnlyLot(each) && each.found.lot === lot && isIdle(each));
+    this.rows = [row, ...this.rows.filter((each) => each !== replaced && !isSame(each))];
+    const oldest = this.rows.length > ROWS_MAX ? this.rows.filter(isIdle).at(-1) : null;
+    this.rows = this.rows.filter((each) => each !== oldest);
+  }
+
+  /**
+   * Returns whether it worked. After a failure the pack is checked again: it may have been recalled since its scan.
+   * @param {Row} row
+   * @param {string} act
+   * @param {{ patient?: string | null, unchecked?: boolean }} more
+   */
+  async #change(row, act, more = {}) {
+    const { gtin, serial, lot, expiry, handover, answer } = row.found;
+    row.isBusy = true;
+    this.#link.draw();
+    try {
+      row.found = await this.#link.change(act, { gtin, serial, lot, expiry, handover, ...more });
+      Object.assign(row, { isInHand: false, isBusy: false, code: { ...row.code, handover: row.found.handover } });
+      return true;
+    } catch (/** @type {any} */ error) {
+      const found = await this.#link.ask(row.code).catch(() => null);
+      Object.assign(row, { isBusy: false, found: found?.gtin ? found : row.found });
+      if (isOnlyLot(row) && act === 'give' && !/^(product|request)\./.test(error.code ?? '')) {
+        // No scan can show whether the node has booked this pack, and a second try could book another.
+        Object.assign(row, { isInHand: false, isUnsure: true });
+        this.#tellOf(row, { colour: 'amber', sentence: 'counter.unsure' });
+      } else if (error.code === 'request.invalid' && more.patient) this.#tellOf(row, { colour: 'red', sentence: 'counter.noPatient' });
+      else this.#tellOf(row, row.found.answer === answer ? { colour: 'red', error } : {});
+      return false;
+    }
+  }
+}

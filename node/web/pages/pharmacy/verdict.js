@@ -1,0 +1,62 @@
+// The large verdict of the counter, and the sentence about a pack.
+import { hasWords, time, words } from '../../words/words.js';
+import { html, omitted, svg } from '../template.js';
+import { expiryDay, productName, someOf, why } from './goods.js';
+import { isWaiting } from './till.js';
+
+/**
+ * @typedef {import('./goods.js').Here} Here
+ * @typedef {import('./till.js').Verdict} Verdict
+ */
+
+/**
+ * @param {Here} here
+ * @param {Verdict} found
+ */
+export function sentenceOf({ me, names }, found) {
+  const { answer, fault, given, given_by: by } = found;
+  if (answer === 'scan-again' && fault) return words(hasWords(`counter.${fault}`) ? `counter.${fault}` : 'counter.wrongSigns');
+  if (found.may_give_unchecked) return words('counter.lastKnownGood');
+  if (found.unconfirmed && ['given-here', 'dispensed'].includes(answer)) return words('counter.unconfirmed');
+  if (answer !== 'given-here') return words(!found.serial && hasWords(`counter.lot.${answer}`) ? `counter.lot.${answer}` : `counter.${answer}`);
+  const places = { when: time(given), who: by && by !== me.did && names.person(by).name };
+  if (!found.reported) return words('counter.unreported', places);
+  if (by === me.did) return words('counter.givenByYou', places);
+  return words(by ? 'counter.givenBy' : 'counter.given-here', places);
+}
+
+/**
+ * @param {Verdict} found
+ * @param {number} waiting how many packs with this code wait
+ */
+function packFacts(found, waiting) {
+  const facts = [
+    [words('goods.expires'), found.expires && expiryDay(found.expires)],
+    [words('goods.lot'), found.lot],
+    [words('goods.serial'), found.serial ?? (found.may_give ? words('goods.noSerial') : '')],
+    [words('counter.counted'), !found.serial && waiting],
+  ].filter(([, value]) => value);
+  return html`
+    <p class="name">${productName(found)}</p>
+    <dl>${facts.map(([name, value]) => html`<div><dt>${name}</dt> <dd>${value}</dd></div> `)}</dl>`;
+}
+
+/**
+ * @param {Here} here
+ * @param {import('./till.js').Till} till
+ */
+export function verdict(here, { display, rows }) {
+  const { colour, sentence, error, found, given = [], row } = display;
+  const text = error ? why(error) : (sentence && words(sentence, { count: given.length })) || (found && sentenceOf(here, found));
+  const waiting = rows.filter((each) => isWaiting(each) && each.code.text === row?.code.text).length;
+  const names = given.map(({ found: pack }) => pack.serial ?? words('goods.ofLot', { lot: pack.lot }));
+  return html`
+    <div id="verdict" class="verdict ${colour}" role="status" aria-live="assertive">
+      ${colour ? html`<svg class="icon" aria-hidden="true">${svg`<use href="/icons.svg#${colour === 'green' ? 'check' : 'alert'}"></use>`}</svg>` : omitted}
+      <div>
+        <strong>${text}</strong>
+        ${found?.gtin ? packFacts(found, waiting) : omitted}
+        ${given.length ? html`<small>${someOf([...new Set(names)])}</small>` : omitted}
+      </div>
+    </div>`;
+}

@@ -1,0 +1,62 @@
+// The counter gives out exactly the packs that were scanned and wait, also those without serial numbers.
+import assert from 'node:assert/strict';
+import test from 'node:test';
+
+import { Till, isWaiting } from '../../../node/web/pages/pharmacy/till.js';
+
+const GOOD = { answer: 'genuine', colour: 'green', may_give: true, gtin: '1', lot: 'S-9' };
+const GIVEN = { ...GOOD, answer: 'given-here', colour: 'amber', may_give: false, may_undo: true, reported: true };
+const [SCREW, PACK] = [{ text: 'lot', sure: true }, { text: '0042', sure: true }];
+
+function counter(fail = null) {
+  const changes = [];
+  const till = new Till({
+    draw() {},
+    noticesChanged() {},
+    checkPatient() {},
+    ask: async ({ text, handover }) => ({ ...(handover ? GIVEN : GOOD), handover, serial: text === SCREW.text ? undefined : text }),
+    async change(act, { serial, handover, patient }) {
+      changes.push([act, serial ?? handover, patient]);
+      if (fail) throw Object.assign(new Error(fail), { code: fail });
+      return act === 'give' ? { ...GIVEN, serial, handover: serial ? undefined : `h${changes.length}` } : { ...GOOD, serial };
+    },
+  });
+  return { till, changes };
+}
+
+test('a second scan gives out a pack with a serial number, unless it comes at once or from the camera', async () => {
+  const { till, changes } = counter();
+  await till.scanned(PACK, false, 0);
+  await till.scanned(PACK, false, 500);
+  await till.scanned(PACK, true, 5000);
+  assert.deepEqual([changes, till.rows.length], [[], 1]);
+  await till.scanned(PACK, false, 9000);
+  assert.deepEqual(changes, [['give', '0042', null]]);
+});
+
+test('each scan of a lot is one more pack, which is undone by itself, also after a reload', async () => {
+  const { till, changes } = counter();
+  await till.scanned({ text: 'did:key:pia', sure: true });
+  for (const isByCamera of [false, false, false, true]) await till.scanned(SCREW, isByCamera);
+  till.putBack([till.rows[0]]);
+  assert.deepEqual([changes, till.rows.filter(isWaiting).length], [[], 2]);
+  await till.giveAll();
+  assert.deepEqual([changes, till.patient], [Array(2).fill(['give', undefined, 'did:key:pia']), null]);
+
+  const reloaded = counter();
+  await reloaded.till.restore(JSON.parse(JSON.stringify(till.kept)));
+  await reloaded.till.undo(reloaded.till.rows[1]);
+  assert.deepEqual(reloaded.changes, [['undo', 'h1', undefined]]);
+  assert.deepEqual(reloaded.till.rows.map((row) => [row.found.handover, isWaiting(row)]), [['h2', false], [undefined, false]]);
+});
+
+test('a pack without a serial number is not sent again if the node may have booked it', async () => {
+  for (const [code, tries] of [['node.unreachable', 1], ['product.not_holder', 2]]) {
+    const { till, changes } = counter(code);
+    await till.scanned(SCREW);
+    await till.giveAll();
+    await till.giveAll();
+    assert.equal(changes.length, tries, code);
+    assert.notEqual(till.display.colour, 'green');
+  }
+});
