@@ -43,6 +43,12 @@ test('one member that reports a great height does not put the others behind, and
   assert.equal(states(membersOf(status({ height: 10 }))).north, 'behind');
 });
 
+test('an observer does not judge the others by its old reports, but sees that it is behind itself', () => {
+  const observing = (height) => membersOf(status({ validators: NAMES.slice(1), need: 2, heights: { east: 70 }, height }));
+  assert.deepEqual(observing(80).map(({ state, height }) => [state, height]), [['well', 80], ['well', null], ['well', null], ['well', null]]);
+  assert.equal(observing(10)[0].state, 'behind');
+});
+
 test('nobody leads who is away, or who has no quorum', () => {
   const leaders = (given) => membersOf(status(given)).filter(({ leads }) => leads).map(({ name }) => name);
   assert.deepEqual([{}, { away: ['east'] }, { away: ['south', 'west'] }].map(leaders), [['east'], [], []]);
@@ -55,7 +61,7 @@ test('if the own node is silent, nothing is known of the others', () => {
 });
 
 test('each member has a place of its own inside the map', () => {
-  for (let count = 1; count <= 8; count += 1) {
+  for (let count = 1; count <= 6; count += 1) {
     const places = ringOf(count);
     assert.equal(new Set(places.map(({ x, y }) => `${x} ${y}`)).size, count);
     assert.ok(places.flatMap(Object.values).every((share) => share >= 0 && share <= 100));

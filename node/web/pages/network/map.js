@@ -7,7 +7,7 @@ import { ringOf } from './members.js';
 /** @typedef {{ hospital(member: string): string, hospitals(members: string[]): string }} HospitalNames */
 
 // More members than this do not fit on a ring. They get tiles, and so do more than four on a phone.
-const RING_MAX = 8;
+const RING_MAX = 6;
 const SMALL_RING_MAX = 4;
 const SIGNS = { well: '✓', behind: '!', abstains: '!', silent: '✕', unknown: '?' };
 

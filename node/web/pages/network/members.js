@@ -57,8 +57,10 @@ export function membersOf(status, isSilent = false) {
   // One member may report a height that does not exist. Most cannot, so the median stands for the network.
   const heights = all.flatMap(({ connected, height }) => (connected && height !== null ? [height] : [])).sort((a, b) => a - b);
   const newest = Math.max(status.height, heights[Math.floor((heights.length - 1) / 2)]);
-  const [own, ...others] = all.map(({ name, connected, height, via, unreachable_since: since }) => {
+  const [own, ...others] = all.map(({ name, connected, height: reported, via, unreachable_since: since }) => {
     const [isOwn, isObserver] = [name === status.member, !validators.includes(name)];
+    // An observer gets no votes, and asks for the others' heights only now and then. They would seem to be behind.
+    const height = isOwn || validators.includes(status.member) ? reported : null;
     /** @type {Member['state']} */
     let state = 'well';
     if (isSilent) state = isOwn ? 'silent' : 'unknown';
@@ -68,7 +70,7 @@ export function membersOf(status, isSilent = false) {
     const leads = !isSilent && name === status.primary && voters.includes(name) && quorum.have >= quorum.need;
     return { name, state, height, isOwn, isObserver, leads, via, since };
   });
-  return [own, ...others.sort((a, b) => Number(a.isObserver) - Number(b.isObserver) || a.name.localeCompare(b.name))];
+  return [own, ...others.sort((a, b) => Number(a.isObserver) - Number(b.isObserver) || a.name.localeCompare(b.name, 'en', { numeric: true }))];
 }
 
 /**
