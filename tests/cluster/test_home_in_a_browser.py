@@ -1,6 +1,7 @@
 """A patient's phone after a stay, and after an emergency in which a physician has read hundreds of her records."""
 
 import json
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -35,7 +36,9 @@ IS_ON_FIRST_SCREEN = """
     return scrollY === 0 && document.querySelector(arguments[0]).getBoundingClientRect().bottom <= bar"""
 
 
-def test_a_patient_sees_everybody_of_the_week_however_much_one_of_them_has_read(tmp_path: Path) -> None:
+def test_a_patient_sees_everybody_of_the_week_however_much_one_of_them_has_read(
+    tmp_path: Path, record_property: Callable[..., None]
+) -> None:
     with running_network(tmp_path / "net") as network, browsing() as phone:
         pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
         live_the_week(network, phone, pages["south"])
@@ -45,7 +48,7 @@ def test_a_patient_sees_everybody_of_the_week_however_much_one_of_them_has_read(
         phone.see("h1", "North")
         assert [phone.run(IS_ON_FIRST_SCREEN, each) for each in (".welcome > .main", "#new-here")] == [True, True]
         sign_in(phone, pages["north"], network, "pia")
-        see_the_first_page(phone, pages["north"])
+        record_property("loaded", see_the_first_page(phone, pages["north"]))
         see_the_activity(phone)
 
 
@@ -74,7 +77,7 @@ def live_the_week(network: RunningNetwork, ward: Browser, south: str) -> None:
     for count in range(100, RECORDS, 100):
         until(lambda count=count: ward.run("return window.result !== undefined || window.read >= arguments[0]", count))
     until(lambda: ward.run("return window.result !== undefined"))
-    assert ward.run("return window.result") >= RECORDS
+    assert ward.run("return window.result") == RECORDS
     asking = (
         "access",
         "ask",
@@ -91,25 +94,30 @@ def live_the_week(network: RunningNetwork, ward: Browser, south: str) -> None:
     network.settle()
 
 
-def see_the_first_page(phone: Browser, north: str) -> None:
+def see_the_first_page(phone: Browser, north: str) -> int:
+    """Return the bytes that the page has loaded beside its scripts."""
     phone.open("about:blank")
     phone.resize(*PHONE)
     phone.command("Network.clearBrowserCache")
     phone.open(north)
     phone.see("#week h2", "11 people looked this week")
-    assert phone.run(LOADED_BYTES) <= 100_000
+    loaded = int(phone.run(LOADED_BYTES))
+    assert loaded <= 100_000
     assert phone.see("h1") == "Pia Weiss"
     assert "Dr Ben Osei" in phone.see(".emergency", SAID)
     assert "Dr Ben Osei asks" in phone.see("#requests")
     assert phone.run(IS_ON_FIRST_SCREEN, "#week strong")
     phone.see("#checked", "Checked")
+    phone.see("#readers", "Dr Ben Osei, in an emergency")
+    phone.see(".lookers [data-came=read]", f"Dr Ben Osei read {RECORDS}")
     check(phone)
+    return loaded
 
 
 def see_the_activity(phone: Browser) -> None:
     phone.press("#all-activity")
     phone.see(".team", "9 people at North")
-    assert "in part" not in phone.see("#checked", "Checked")
+    phone.see("#checked.passed")
     names = phone.run("return [...document.querySelectorAll('.days strong')].map((each) => each.textContent)")
     assert (names[-len(TEAM) - 1], sorted(names[-len(TEAM) :])) == ("Nora Berg", TEAM)
     check(phone)

@@ -19,13 +19,13 @@ const RECORDS_ASKED = 50;
 export async function show(here) {
   const { me, names, patient, offers } = here;
   const status = await get(me, '/v1/status');
-  const person = get(me, `/v1/people/${patient}`);
+  const [person, loading] = [get(me, `/v1/people/${patient}`), loadWeek(here, status)];
   // The emergencies and the people of the week must be shown also if one of the other parts fails.
   const failed = () => html`<p class="soft not-loaded">${words('home.notLoaded')}</p>`;
   const [week, about, requests, records, readers] = await Promise.all([
-    loadWeek(here, status), person,
+    loading, person,
     offers('allowed') && status.protocol.version >= 2 ? requestLines(here).catch(() => [task('requests', '#allowed', words('home.noRequests'))]) : [],
-    newRecords(here).catch(failed), offers('allowed') ? person.then((found) => readerList(here, found)).catch(failed) : null,
+    newRecords(here).catch(failed), offers('allowed') ? readerList(here, person, loading).catch(failed) : null,
     names.hasPatient(patient) || names.lookPatients([patient]).catch(() => null), // Without a name, the page has its title.
   ]);
   const tasks = [...patient === me.did ? ownTasks(about) : [], ...requests];
@@ -147,22 +147,26 @@ async function newRecords({ me, patient }) {
 const permitsIn = (provision) => (!isToRead(provision) ? [] : provision.effect === 'deny' ? provision.provisions.flatMap(permitsIn) : [provision]);
 
 /**
- * Everybody whom a consent, a treatment, a delegation or a research rule lets read.
+ * Everybody whom an emergency, a consent, a treatment, a delegation or a research rule lets read.
  * @param {any} here
- * @param {any} person what the node says about the patient
+ * @param {Promise<any>} person what the node says about the patient
+ * @param {ReturnType<typeof loadWeek>} week
  */
-async function readerList({ me, names, patient }, { delegates = [] }) {
-  const [consents, { treatments }, research] = await Promise.all([
+async function readerList({ me, names, patient }, person, week) {
+  const [{ delegates = [] }, { emergencies }, consents, { treatments }, research] = await Promise.all([
+    person, week,
     getAll(me, '/v1/consents', { patient }, 'consents', 'before'), get(me, '/v1/treatments', { patient }), get(me, `/v1/research/${patient}`),
   ]);
   const permits = consents.filter((each) => each.kind === 'consent' && isStanding(each)).flatMap(({ provision }) => permitsIn(provision));
   const helpers = delegates.filter((/** @type {any} */ { scopes }) => scopes.includes('read')).map((/** @type {any} */ { delegate }) => delegate);
   /** @type {string[]} */
   const people = [...permits.flatMap(({ practitioners }) => practitioners), ...helpers];
-  await names.look(people);
+  const opened = emergencies.filter(({ until, status }) => Date.parse(until) > nowS() * 1000 && status !== 'unjustified').map(({ practitioner }) => practitioner);
+  await names.look([...people, ...opened]);
   const members = [...permits.flatMap(({ members: whole, roles }) => [...whole, ...roles.map((/** @type {string} */ role) => role.split('/')[0])]),
     ...treatments.filter((/** @type {any} */ { status }) => status !== 'excluded').map((/** @type {any} */ { member }) => member)];
   const readers = [...new Set([
+    ...opened.map((did) => words('home.inEmergency', { who: names.person(did).name })),
     permits.some((each) => !actorsOf(each).length) && words('home.everybody'),
     ...people.filter((did) => !names.excluding(did, consents).length).map((did) => names.person(did).name),
     permits.some(({ care_teams: teams }) => teams.length) && words('home.careTeam'),

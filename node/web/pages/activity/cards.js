@@ -108,7 +108,8 @@ export function teamCard(here, { member, people }, isUnfolded) {
   /** @param {Visit} visit */
   function row(visit) {
     const person = personOf(names, visit.first);
-    const title = html`<span><strong>${person.name}</strong> <span class="soft">${person.about.replace(`${names.hospital(member)}, `, '')}</span></span>
+    const role = person.about.replace(names.hospital(member), '').replace(/^, |, $/, '');
+    const title = html`<span><strong>${person.name}</strong> <span class="soft">${role}</span></span>
       <span class="soft times">${words('activity.times', { count: visit.lines.length })}</span>`;
     const content = () => html`<p>${sentenceOf(visit, person)}</p>${standingOf(here, visit)}${timesOf(here, visit)}`;
     return html`<li data-came=${visit.came}>${unfolding(title, content, isUnfolded)}</li>`;
