@@ -11,9 +11,10 @@ from typing import Any
 import pytest
 
 from node.access_log.lines import LIST, PROGRAM
-from node.access_log.officer import kind_of
+from node.access_log.officer import Patient, kind_of
 from node.access_log.officer_rules import place_of
 from node.access_log.seals import NamePolicy
+from node.fhir.people import Demographics
 from node.vault import store
 from tests.cli.conftest import enrol
 from tests.cli.test_one_list import LOOKS, link, log, seal
@@ -272,6 +273,12 @@ def test_an_imported_number_is_found_however_it_is_typed(north: Operated, number
     ]
     names.forget([f"urn:north|{number}"])
     assert names.by_typed_number(typed) == []
+
+
+def test_lists_show_the_hospitals_number_and_none_of_a_state() -> None:
+    ids = ("did:key:pia", "http://hl7.org/fhir/sid/us-ssn|999-11-2222", "|x1", "urn:north|2196060")
+
+    assert Patient(ids, Demographics()).shown.number == "2196060"
 
 
 def test_a_table_of_patients_is_one_commit_and_one_row_for_each_patient(north: Operated, monkeypatch: Any) -> None:

@@ -71,14 +71,15 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
         officer.see("#said", "Your decision is recorded")
 
         officer.press("nav a", "Readings")
-        officer.see("article", "A physician at South Hospital: 1 laboratory result")
+        assert "1 laboratory result" in officer.see("[data-finding=here]", "A physician at South Hospital")
         check(officer)
-        officer.press("nav a", "Disclosures")
+        officer.press("nav a", "Access log")
+        officer.press("main a", "Disclosures")
         officer.write("[name=code]", patient)
         officer.press("form button")
         officer.see("td", "in an emergency")
         check(officer)
-        officer.press("nav a", "Access log")
+        officer.press("nav a", "Inbox")
         officer.write("[name=by]", "Ruth Meier")
         officer.press("#sign")
         officer.see("article", "Ruth Meier, as stated at the node")
@@ -87,6 +88,8 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
         officer.press("#find button")
         officer.see("#list td", "Read in an emergency")
         check(officer)
+        officer.press("#list td a")
+        officer.see("main[data-page=block] h1")
         registration, *_ = network.ask("audit", "patient", patient, "--node", "north")["entries"]
         watch_the_network(officer, proposal, registration["height"])
     (case,) = network.ask("access", "cases", "--patient", patient, "--node", "north")["cases"]
@@ -159,6 +162,24 @@ def import_a_day(network: RunningNetwork, folder: Path) -> None:
     network.ask("officer", "complaint", "B-17", "5000003", "--note", "suspects a neighbour", *south)
 
 
+def mark_a_line_and_its_delivery(officer: Browser) -> None:
+    def mark(reason: str) -> None:
+        officer.press("#mistake tbody input")
+        officer.write("#mistake [name=reason]", reason)
+        officer.write("#mistake [name=by]", "Ruth Meier")
+        check(officer)
+        officer.press("#mark")
+
+    officer.run("location.hash = '#complaints/B-17'")
+    officer.press("#lines summary")
+    mark("a shared login")
+    officer.see("#list td", "Marked as a mistake: a shared login")
+    officer.press("main a", "Deliveries")
+    officer.see("[data-source=ehr]", "has entries of each day")
+    mark("a test system")
+    officer.see("[data-source=ehr]", "has gaps")
+
+
 def test_an_officer_works_through_the_inbox(network: RunningNetwork, tmp_path: Path) -> None:
     import_a_day(network, tmp_path)
     with staff_pages(network, "south") as officer:
@@ -170,7 +191,7 @@ def test_an_officer_works_through_the_inbox(network: RunningNetwork, tmp_path: P
         officer.see("#timeline", "Stays and looks")
         dots, rows = (
             officer.run(f"return document.querySelectorAll('{each}').length")
-            for each in (".lane circle", "[data-look]")
+            for each in ("#timeline circle", "[data-look]")
         )
         assert dots == rows > 5
         officer.press("[data-look] input")
@@ -182,6 +203,7 @@ def test_an_officer_works_through_the_inbox(network: RunningNetwork, tmp_path: P
         officer.press("#case #sign")
         officer.see("[data-task=many-people]", f"1 of {rows}")
         check(officer)
+        mark_a_line_and_its_delivery(officer)
 
     (review,) = network.ask("officer", "reviews", "--node", "south")["reviews"]
     assert [each["reason"] for each in review["findings"]] == ["curiosity"] * (rows - 1)

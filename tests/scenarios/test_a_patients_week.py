@@ -216,8 +216,8 @@ def see_the_printout(phone: Browser) -> None:
 def see_the_officers_pages(desk: Browser) -> None:
     desk.see("main[data-page] h1")
     desk.run("location.hash = '#unusual'; location.reload()")
-    assert "Same surname" in desk.see("[data-look]", NURSE)
-    desk.press("main a", "Patients")
+    assert "Same surname" in desk.see("[data-task]", NURSE)
+    desk.press("nav a", "Access log")
     desk.write("#find [name=text]", "4712")
     desk.press("#find button")
     listed = desk.see("#list", NURSE)

@@ -256,7 +256,7 @@ test('records are disclosed to those who got them, each time, and not to those w
   const trail = { [`/v1/audit/patients/${PIA}`]: { entries: [copy, { ...copy, outcome: 'refused' }, LINE] } };
   const drawing = await page('staff/disclosures', { ...trail, '/v1/status': status, '/v1/accesses': accesses }, { argument: PIA });
   assert.equal(drawing.all('tbody')[0].all('tr').length, 3);
-  assert.match(drawing.textContent, /North Hospitaldisclosures.copy/);
+  assert.match(drawing.textContent, /North Hospital\s+disclosures.copy/);
   assert.match(drawing.textContent, /disclosures.scope/);
   const newer = (query) => (query.get('after') === '901' ? accesses(query) : new Response('{"code": "history.incomplete"}', { status: 503 }));
   const pruned = { ...trail, '/v1/status': { ...status, history_from: 900 }, '/v1/accesses': newer };
@@ -274,7 +274,7 @@ test('an export for a study is a disclosure, and a pull of its list of participa
 
 test('a patient who reads their own records elsewhere is not listed among the people of a hospital', async () => {
   const line = { ...LINE, served: true, sponsor: 'north', custodian: 'south' };
-  const elsewhere = async (more) => (await page('staff/readings', { '/v1/audit/network': { entries: [{ ...line, ...more }] } })).all('article').length;
+  const elsewhere = async (more) => (await page('staff/readings', { '/v1/audit/network': { entries: [{ ...line, ...more }] } })).all('tbody tr').length;
   assert.equal(await elsewhere({}), 1);
   assert.equal(await elsewhere({ actor: PIA }), 0);
 });

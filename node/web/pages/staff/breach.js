@@ -1,9 +1,10 @@
 // Whose data some people or programs have reached: the facts for the notice of a breach, to print and as a table.
-import { number, time, words } from '../../words/words.js';
+import { number, stated, time, words } from '../../words/words.js';
 import { h, nothing, save } from '../view.js';
 import {
-  accountForms, accountWords, askNode, cut, dayOfUtc, facts, field, heading, kindWords, patientWords, periodOf, printButton, scopeWords, showIn, table,
+  accountForms, accountWords, askNode, cut, facts, field, heading, kindWords, patientWords, periodOf, printButton, scopeWords, showIn,
 } from './officer.js';
+import { table, when } from './table.js';
 
 const COLUMNS = ['name', 'birth_date', 'address', 'numbers', 'did', 'first', 'last', 'accesses', 'kinds', 'acts', 'explained'];
 const ROWS_MAX = 5000;
@@ -34,10 +35,10 @@ export function show(here) {
 
 function report(found) {
   const { patients } = found;
-  const rows = patients.slice(0, ROWS_MAX).map((each) => [
-    patientWords(each), [...new Set([each.first, each.last].map(dayOfUtc))].join(' – '),
+  const rows = patients.slice(0, ROWS_MAX).map((each) => ({ cells: [
+    patientWords(each), when(each.first, () => [...new Set([each.first, each.last].map(stated))].join(' – ')),
     [kindWords(each.kinds), words('officer.accesses', { count: each.accesses }), each.explained && words('breach.explained')].filter(Boolean).join(' · '),
-  ]);
+  ] }));
   return [
     h('p', { class: 'card alarm', id: 'deadline' }, h('strong', {}, words(found.is_overdue ? 'breach.overdue' : 'breach.due', { time: time(found.deadline) }))),
     facts([

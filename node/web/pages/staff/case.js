@@ -1,119 +1,124 @@
 // One case of the privacy officer: a timeline of stays and looks, and one verdict for many looks.
-import { day, number, time, words } from '../../words/words.js';
-import { choice, doing, drawn, h, lead, say } from '../view.js';
-import { accountWords, askNode, cut, field, patientWords, visitWords } from './officer.js';
+import { Trouble } from '../../js/errors.js';
+import { scaleOf } from '../../js/timeline.js';
+import { locale, number, stated, time, words } from '../../words/words.js';
+import { html, omitted, svg } from '../template.js';
+import { choice, doing, say } from '../view.js';
+import { named, patientCell, personOf, tags, whoOf, whomOf, why } from './case_words.js';
+import { askNode, field, patientWords, visitWords } from './officer.js';
+import { chosenIn, table, when } from './table.js';
 
 /**
- * @typedef {{ start: string, end: string | null, department: string, staff: string }} Stay
- * @typedef {{ look: string, account: any, department: string, patient: any, first: string, stays: Stay[], reasons: string[],
- *   verdict: string | null, reason: string | null, acts: string[], kinds: string[], count: number, failed: number }} Look
- * @typedef {{ case: string, kind: string, reasons: string[], people: number, patients: number, count: number | null,
- *   usual: number | null, due: string, total: number, open: number, looks: Look[] }} Case
+ * @typedef {import('./case_words.js').Case} Case
+ * @typedef {import('./case_words.js').Look} Look
  */
 
 const VERDICTS = ['justified', 'unjustified', 'unclear'];
-const [LOOKS_SHOWN, LANES_SHOWN, LOOKS_IN_A_REVIEW, DAYS_NAMED] = [1000, 8, 200, 5];
-const [HOUR_MS, DAY_MS] = [3_600_000, 86_400_000];
-
-/** @param {Case} found */
-export function about({ people, patients, looks: [first] }) {
-  return words('unusual.look', {
-    who: people > 1 ? words('case.people', { count: number(people) }) : `${first.account.name || first.account.id} (${first.department})`,
-    patient: patients > 1 ? words('case.patients', { count: number(patients) }) : patientWords(first.patient),
-  });
-}
-
-/** @param {string[]} reasons */
-const reasonWords = (reasons) => reasons.map((reason) => words(`unusually.${reason}`));
-
-/** @param {Case} found */
-export const why = ({ kind, reasons, count, usual }) =>
-  [...reasonWords(reasons), ...count ? [words(`why.${kind}`, { count: number(count), usual: number(usual) })] : []].join(' · ');
+const [LOOKS_SHOWN, LANES_SHOWN, LOOKS_IN_A_REVIEW] = [1000, 3, 200];
+const BAND_PX = 24;
 
 /**
  * @param {any} here
+ * @param {string | undefined} listId
  * @param {string} name
  */
-export async function showCase(here, name) {
-  const list = await askNode(here, 'cases', { case: name, looks: LOOKS_SHOWN });
+export async function showCase(here, listId, name) {
+  const list = await askNode(here, 'cases', { list_id: listId, case: name, looks: LOOKS_SHOWN });
   /** @type {Case} */
   const found = list.cases[0];
+  const [first] = found.looks;
   const sign = doing(async (/** @type {HTMLFormElement} */ form) => {
-    const typed = new FormData(form);
-    const chosen = found.looks.map(({ look }) => look).filter((look) => typed.has(`look-${look}`));
-    if (!chosen.length) throw Object.assign(new Error('no look'), { code: 'selection.empty' });
-    const named = chosen.length === found.total ? [found.case] : chosen;
-    for (let at = 0; at < named.length; at += LOOKS_IN_A_REVIEW) {
-      const findings = named.slice(at, at + LOOKS_IN_A_REVIEW).map((look) => ({ look, verdict: typed.get('verdict'), reason: typed.get('reason') }));
+    const [typed, chosen] = [new FormData(form), chosenIn(form)];
+    if (!chosen.length) throw new Trouble('selection.empty', 'no look is chosen');
+    // The name of the case also covers the looks that are too many to show.
+    const names = chosen.length === found.looks.length ? [found.case] : chosen;
+    for (let at = 0; at < names.length; at += LOOKS_IN_A_REVIEW) {
+      const findings = names.slice(at, at + LOOKS_IN_A_REVIEW).map((look) => ({ look, verdict: typed.get('verdict'), reason: typed.get('reason') }));
       await askNode(here, 'review', { list_id: list.list_id, by: typed.get('by') ?? '', keep_open: true, findings });
     }
-    await here.go('inbox');
-    say(words('case.signed', { count: number(chosen.length) }));
+    await here.go('inbox', list.list_id);
+    say(words('case.signed', { count: number(names === chosen ? chosen.length : found.total) }));
   });
-  return [
-    h('p', {}, h('a', { href: '#inbox' }, words('case.back'))),
-    h('div', { class: 'part' }, h('h1', {}, about(found))), lead(why(found)), timeline(found.looks),
-    h('form', { id: 'case', class: 'part stack', onsubmit: sign },
-      h('div', { class: 'card stack' },
-        h('fieldset', {}, h('legend', {}, words('case.verdict')),
-          h('div', {}, VERDICTS.map((value) => choice('verdict', value, words(`judged.${value}`))))),
-        field('reason', words('unusual.reason'), { required: true }),
-        !here.me.isByLogin && field('by', words('unusual.name'), { required: true, maxlength: 200 }),
-        h('p', { class: 'row' }, h('button', { class: 'main', id: 'sign' }, words('case.sign')))),
-      lookTable(found.looks), cut(found.looks.length, found.total)),
-  ];
+  return html`<div class="officer stack">
+    <p class="no-print"><a href="#inbox/${list.list_id}">${words('case.back')}</a></p>
+    <div class="tight">
+      <h1>${words('unusual.look', { who: found.people > 1 ? whoOf(found) : `${personOf(first)} (${first.department})`, patient: whomOf(found) })}</h1>
+      <div>${why(found)}</div>
+    </div>
+    <form id="case" @submit=${sign}>
+      <div class="stack">
+        ${timeline(found.looks)}${lookTable(found)}
+        ${found.looks.length < found.total ? html`<p>${words('case.cut', { shown: number(found.looks.length), total: number(found.total) })}</p>` : omitted}
+      </div>
+      <div class="card stack no-print" id="verdict">
+        <fieldset><legend>${words('case.verdict')}</legend><div>${VERDICTS.map((value) => choice('verdict', value, words(`judged.${value}`)))}</div></fieldset>
+        ${field('reason', words('unusual.reason'), { required: true })}
+        ${here.me.isByLogin ? omitted : field('by', words('unusual.name'), { required: true, maxlength: 200 })}
+        <p><button class="main wide" id="sign">${words('case.sign')}</button></p>
+        <p class="soft">${words('case.onlyShown')}</p>
+      </div>
+    </form>
+  </div>`;
 }
 
-/** @param {Look[]} looks */
-function lookTable(looks) {
-  const boxes = looks.map((each) => /** @type {HTMLInputElement} */ (h('input', { type: 'checkbox', name: `look-${each.look}`, checked: !each.verdict })));
-  const choose = (/** @type {boolean} */ isChosen) => h('button', {
-    type: 'button', class: 'plain', onclick: () => boxes.forEach((box) => { box.checked = isChosen; }),
-  }, words(isChosen ? 'case.all' : 'case.nothing'));
-  return h('div', { class: 'card' }, looks.length > 1 && h('p', { class: 'row' }, choose(true), choose(false)), h('table', {},
-    h('thead', {}, h('tr', {}, ['disclosures.when', 'disclosures.who', 'officer.patient', 'disclosures.what', 'case.stays', 'unusual.verdict']
-      .map((title) => h('th', { scope: 'col' }, words(title))))),
-    h('tbody', {}, looks.map((each, at) => h('tr', { 'data-look': each.look },
-      h('th', { scope: 'row' }, h('label', { class: 'pick' }, boxes[at], time(each.first))),
-      h('td', {}, accountWords(each.account), h('div', { class: 'soft' }, each.department)),
-      h('td', {}, patientWords(each.patient), h('div', { class: 'soft' }, reasonWords(each.reasons).join(' · '))),
-      h('td', {}, visitWords(each)), h('td', {}, each.stays.map((stay) => h('div', {}, stayWords(stay)))),
-      h('td', {}, each.verdict && `${words(`judged.${each.verdict}`)}: ${each.reason}`))))));
-}
-
-/** @param {Stay} stay */
+/** @param {import('../../js/timeline.js').Stay} stay */
 const stayWords = ({ start, end, department, staff }) =>
-  words(end ? 'case.stay' : 'case.openStay', { who: department || staff, start: day(start), end: end && day(end) });
+  words(end ? 'case.stay' : 'case.openStay', { who: department || staff, start: stated(start), end: end && stated(end) });
+
+/** @param {Look} look */
+const staysOf = ({ stays }) => (stays.length ? stays.map(stayWords).join('; ') : words('case.noStay'));
 
 /**
- * One lane for each patient: the nights shaded, the stays as bands, and each look as a dot. The table has the same facts.
+ * The looks. What all of them have in common stands in the heading, and gets no column.
+ * @param {Case} found
+ */
+function lookTable({ looks, people, patients }) {
+  /** @type {[string, boolean, (look: Look) => unknown][]} */
+  const every = [
+    ['disclosures.when', true, (each) => html`<label class="pick">
+      <input type="checkbox" name="look" value=${each.look} ?checked=${!each.verdict}>${when(each.first)}</label>`],
+    ['disclosures.who', people > 1, (each) => named(personOf(each), each.department)],
+    ['officer.patient', patients > 1, (each) => patientCell(each.patient)],
+    ['case.stays', patients > 1, staysOf],
+    ['disclosures.what', true, visitWords],
+    ['inbox.why', new Set(looks.map(({ reasons }) => String(reasons))).size > 1, (each) => tags(each.reasons)],
+    ['unusual.verdict', looks.some(({ verdict }) => verdict), (each) => each.verdict && named(words(`judged.${each.verdict}`), each.reason)],
+  ];
+  const columns = every.filter(([, isShown]) => isShown);
+  const choose = (/** @type {boolean} */ isChosen) => html`<button type="button" class="plain" @click=${() => {
+    for (const box of made.querySelectorAll('tbody tr:not([hidden]) input')) Object.assign(box, { checked: isChosen });
+  }}>${words(isChosen ? 'case.all' : 'case.nothing')}</button>`;
+  const made = table(columns.map(([title]) => words(title)),
+    looks.map((each) => ({ data: { look: each.look }, cells: columns.map(([, , cell]) => cell(each)) })),
+    looks.length > 1 ? [choose(true), choose(false)] : omitted);
+  return made;
+}
+
+/**
+ * One lane for each patient: the nights shaded, the stays as bands, and each look as a dot. The texts have the same facts.
  * @param {Look[]} looks the oldest first
  */
 function timeline(looks) {
   /** @type {Map<string, Look[]>} */
   const lanes = new Map();
   for (const look of looks) lanes.set(look.patient.id, [...lanes.get(look.patient.id) ?? [], look]);
-  const midnight = (/** @type {number} */ moment) => new Date(moment).setHours(0, 0, 0, 0);
-  const [from, until] = [midnight(Date.parse(looks[0].first) - 2 * DAY_MS), midnight(Date.parse(looks[looks.length - 1].first) + 2 * DAY_MS)];
-  const days = Array.from({ length: Math.round((until - from) / DAY_MS) }, (_, at) => midnight(from + at * DAY_MS + 12 * HOUR_MS));
-  const share = (/** @type {number} */ moment) => 100 * Math.min(1, Math.max(0, (moment - from) / (until - from)));
-  const span = (/** @type {number} */ start, /** @type {number} */ end) => ({ x: `${share(start)}%`, width: `${share(end) - share(start)}%` });
-  const lane = (/** @type {Look[]} */ own) => [
-    h('p', {}, patientWords(own[0].patient)),
-    drawn('svg', { class: 'lane', 'aria-hidden': 'true' },
-      ...days.map((start) => drawn('rect', { class: 'night', ...span(start, start + 5 * HOUR_MS), height: '100%' })),
-      ...[...new Map(own.flatMap(({ stays }) => stays).map((stay) => [JSON.stringify(stay), stay])).values()].map((stay) => {
-        const place = span(Date.parse(stay.start), stay.end ? Date.parse(stay.end) : until);
-        return drawn('svg', place, drawn('rect', { class: 'stay', y: 2, width: '100%', height: 20, rx: 4 }),
-          drawn('text', { x: 6, y: 17 }, stay.department || stay.staff));
-      }),
-      ...own.map((each) => drawn('circle', { cx: `${share(Date.parse(each.first))}%`, cy: 33, r: 5 },
-        drawn('title', {}, `${time(each.first)}, ${accountWords(each.account)}`)))),
-  ];
-  const named = days.filter((_, at) => at % Math.ceil(days.length / DAYS_NAMED) === 0);
-  const short = new Intl.DateTimeFormat(document.documentElement.lang, { day: 'numeric', month: 'short' });
-  return h('section', { class: 'card tight', id: 'timeline' }, h('h2', {}, words('case.timeline')), h('p', { class: 'soft' }, words('case.legend')),
-    [...lanes.values()].slice(0, LANES_SHOWN).map(lane),
-    drawn('svg', { class: 'axis', 'aria-hidden': 'true' }, ...named.map((start) => drawn('text', { x: `${share(start)}%`, y: 14 }, short.format(start)))),
-    cut(Math.min(lanes.size, LANES_SHOWN), lanes.size));
+  const scale = scaleOf(looks.map(({ first }) => first));
+  const short = new Intl.DateTimeFormat(locale(), { day: 'numeric', month: 'short' });
+  const lane = (/** @type {Look[]} */ own) => {
+    const bands = scale.bandsOf(own.flatMap(({ stays }) => stays));
+    return html`<p>${patientWords(own[0].patient)} <span class="soft">${staysOf(own[0])}</span></p>
+      <svg class="looks" height=${bands.length * BAND_PX + 22} aria-hidden="true">
+        ${scale.nights.map(({ from, width }) => svg`<rect class="night" x="${from}%" width="${width}%" height="100%"/>`)}
+        ${bands.map(({ stay, from, width }, at) => svg`<svg x="${from}%" width="${width}%" y=${at * BAND_PX + 2} height="20">
+          <rect class="stay" width="100%" height="20" rx="4"/><text x="6" y="14">${stay.department || stay.staff}</text></svg>`)}
+        ${own.map((each) => svg`<circle cx="${scale.placeOf(Date.parse(each.first))}%" cy=${bands.length * BAND_PX + 11} r="5">
+          <title>${time(each.first)}, ${personOf(each)}</title></circle>`)}
+      </svg>`;
+  };
+  return html`<section class="card tight" id="timeline">
+    <div class="row spread"><h2>${words('case.timeline')}</h2><p class="soft">${words('case.legend')}</p></div>
+    ${[...lanes.values()].slice(0, LANES_SHOWN).map(lane)}
+    <svg height="20" aria-hidden="true">${scale.days.map(({ start, place }) => svg`<text x="${place}%" y="14">${short.format(start)}</text>`)}</svg>
+    ${lanes.size > LANES_SHOWN ? html`<p class="soft">${words('case.lanes', { shown: LANES_SHOWN, total: number(lanes.size) })}</p>` : omitted}
+  </section>`;
 }

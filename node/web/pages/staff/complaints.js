@@ -1,29 +1,31 @@
 // Finds a patient by number, name or complaint, shows their one list of accesses, and notes a complaint.
 import { foldOf, personKey, withMarks, withSameReads } from '../../js/looks.js';
 import { get } from '../../js/node.js';
-import { day, time, words } from '../../words/words.js';
+import { day, stated, time, words } from '../../words/words.js';
 import { checkLogs, deedOf, findings, forgedCard, missingDays, staffMember } from '../looks.js';
 import { counted, hasRead } from '../names.js';
 import { doing, h, nothing, say, several } from '../view.js';
-import { askNode, field, heading, patientWords, printButton, showIn, table } from './officer.js';
+import { named } from './case_words.js';
+import { lineMarks } from './mistakes.js';
+import { askNode, field, heading, patientWords, printButton, showIn } from './officer.js';
+import { blockLink, table, when } from './table.js';
 
-export function show(here) {
+export async function show(here) {
   const place = h('div', { id: 'found' });
-  const find = doing(async ({ elements: { text, born, line } }) => {
+  async function find({ elements: { text, born, line } }) {
     place.replaceChildren();
     place.dataset.line = line.value.toLowerCase().replace(/\s/g, '');
     const { patients, more } = await askNode(here, 'patients', { text: text.value, birth_date: born.value });
     if (patients.length === 1) return showPatient(here, place, patients[0]);
     return showIn(place, !patients.length && nothing(words('officer.nobody')), more && nothing(words('officer.more')),
       patients.map((each) => h('p', {}, h('button', { onclick: doing(() => showPatient(here, place, each)) }, patientWords(each)))));
-  });
-  return [
-    heading('complaints', words('complaints.lead')),
-    h('form', { id: 'find', class: 'card stack', 'data-resume': true, onsubmit: find },
-      field('text', words('complaints.text'), { required: true }), field('born', words('complaints.born')), field('line', words('complaints.line')),
-      h('p', { class: 'row' }, h('button', { class: 'main' }, words('officer.find')))),
-    place,
-  ];
+  }
+  const form = h('form', { id: 'find', class: 'card fields', 'data-resume': true, onsubmit: doing(find) },
+    field('text', words('complaints.text'), { required: true, value: here.argument }), field('born', words('complaints.born')),
+    field('line', words('complaints.line')), h('p', {}, h('button', { class: 'main' }, words('officer.find'))));
+  // The inbox links to a complaint by its number.
+  if (here.argument) await find(form);
+  return [heading('complaints', words('complaints.lead')), form, place];
 }
 
 const whose = ({ did, id }) => ({ [did ? 'patient' : 'number']: id });
@@ -46,24 +48,28 @@ async function showPatient(here, place, patient, isForPatient = false) {
     say(words('complaints.noted'), false, place.querySelector('#complaint button'));
   });
   const { line } = place.dataset;
-  const rows = rowsOf(here, withMarks(list.looks).filter((each) => (each.line ?? each.transaction).startsWith(line)));
+  const looks = withMarks(list.looks).filter((each) => (each.line ?? each.transaction).startsWith(line));
+  const rows = rowsOf(here, looks);
+  const titles = ['disclosures.when', 'disclosures.who', 'disclosures.what', 'officer.block'].map((title) => words(title));
   showIn(place,
     h('h2', {}, patientWords(patient)),
     !isForPatient && patient.complaints.map((each) => h('p', { class: 'complaint' },
       words('complaints.one', { number: each.number, day: day(each.time), by: each.by }), ' ', each.note)),
     line !== '' && h('p', {}, words('complaints.onlyLine', { line })),
-    h('div', { id: 'list' }, rows.length ? table(['when', 'who', 'what'].map((name) => words(`disclosures.${name}`)), rows) : nothing(words('complaints.none'))),
+    h('div', { id: 'list' }, rows.length ? table(titles.slice(0, patient.did ? 4 : 3), rows) : nothing(words('complaints.none'))),
     coverage(here, list).map((sentence) => h('p', { class: 'soft' }, sentence)), sealsOf(here, patient, list),
     h('p', { class: 'row' }, printButton(), h('button', { id: 'for-patient', onclick: doing(() => showPatient(here, place, patient, !isForPatient)) },
-      words(isForPatient ? 'complaints.forOfficer' : 'complaints.forPatient'))),
+      words(isForPatient ? 'complaints.forOfficer' : 'complaints.forPatient')),
+    patient.did && h('a', { class: 'button', href: `#disclosures/${encodeURIComponent(patient.did)}` }, words('complaints.disclosures'))),
+    !isForPatient && lineMarks(here, patient.id, looks, () => showPatient(here, place, patient)),
     h('form', { id: 'complaint', class: 'card stack', onsubmit: note }, h('h2', {}, words('complaints.new')),
-      field('number', words('complaints.number'), { required: true }), field('about', words('complaints.about')),
+      h('div', { class: 'fields' }, field('number', words('complaints.number'), { required: true }), field('about', words('complaints.about'))),
       several('replace', 'yes', words('complaints.replace')), h('p', { class: 'row' }, h('button', {}, words('complaints.save')))));
 }
 
 /** Says whether the list was compared with the seals, and offers to do so. */
 function sealsOf(here, patient, { logs, looks }) {
-  const place = h('div', { id: 'seals' });
+  const place = h('div', { id: 'seals', class: 'tight' });
   const check = doing(async () => {
     const checked = await checkLogs(here, logs, looks, whose(patient), '/v1/officer/seals');
     const results = [...checked.values()];
@@ -80,9 +86,9 @@ function rowsOf({ names }, looks) {
   const own = looks.filter(({ origin }) => origin !== 'ehr');
   names.learn(own.map((line) => ({ ...line, member: line.origin === 'repeat' ? line.actor_member : line.member })));
   const reads = own.filter((line) => line.origin === 'ledger' && line.action === 'read' && hasRead(line));
-  const named = new Map(reads.map(({ actor, actor_name: name }) => [actor, name]));
+  const readers = new Map(reads.map(({ actor, actor_name: name }) => [actor, name]));
   const groups = new Map();
-  for (const line of withSameReads(looks, reads, (did) => named.get(did)).filter((each) => !each.same && deed(each))) {
+  for (const line of withSameReads(looks, reads, (did) => readers.get(did)).filter((each) => !each.same && deed(each))) {
     const who = line.origin === 'ehr' && line.actor_name ? personKey(line.member, line.actor_name) : line.actor;
     const key = [new Date(line.time).toDateString(), foldOf(line), who].join(' ');
     if (!groups.has(key)) groups.set(key, []);
@@ -92,20 +98,32 @@ function rowsOf({ names }, looks) {
     const [first] = lines;
     const { name, about } = first.origin === 'ehr' ? staffMember(names, first)
       : first.actor === first.patient ? { name: words('complaints.self') } : names.person(first.actor);
-    const counts = new Map();
-    for (const each of lines.map(deed)) counts.set(each, (counts.get(each) ?? 0) + 1);
-    const deeds = [...counts].map(([text, count]) => h('div', {}, count > 1 ? `${text} (${count})` : text));
-    return [lines.length > 1 ? day(first.time) : time(first.time), [name, about && [h('br'), about]], deeds];
+    const height = lines.find(({ origin }) => origin === 'ledger')?.height;
+    return { cells: [when(first.time, lines.length > 1 ? stated : time), named(name, about), deedsOf(lines), height && blockLink(height)] };
+  });
+}
+
+/** Each deed of some lines once. Reads count their records, and other deeds how often they were done. */
+function deedsOf(lines) {
+  const alike = new Map();
+  for (const line of lines) {
+    if (!alike.has(deed(line))) alike.set(deed(line), []);
+    alike.get(deed(line)).push(line);
+  }
+  return [...alike.values()].map((same) => {
+    const isRead = same[0].origin === 'ledger' && same[0].action === 'read' && hasRead(same[0]);
+    const isCounted = same.length === (isRead ? new Set(same.map(({ record }) => record)).size : 1);
+    return h('div', {}, deed(same[0], same), !isCounted && ` (${isRead ? words('officer.accesses', { count: same.length }) : same.length})`);
   });
 }
 
 /** What a line says was done; nothing for a line that is no access. */
-function deed(line) {
+function deed(line, same = [line]) {
   if (line.origin !== 'ledger') return deedOf(line);
   if (['review', 'vouch', 'serve'].includes(line.action) || line.repeats) return null;
   if (line.outcome !== 'ok') return words('entry.refused');
   if (line.action !== 'read') return words(`entry.${line.action}`);
-  const done = hasRead(line) ? words(line.emergency ? 'entry.readInEmergency' : 'entry.read', { what: counted([line]) }) : words('entry.permitted');
+  const done = hasRead(line) ? words(line.emergency ? 'entry.readInEmergency' : 'entry.read', { what: counted(same) }) : words('entry.permitted');
   return line.ground ? `${done} · ${words(`ground.${line.ground}`)}` : done;
 }
 

@@ -3,17 +3,21 @@ import { ask, get, getAccesses, getAll } from '../../js/node.js';
 import { hasWords, time, words } from '../../words/words.js';
 import { codeField, didIn } from '../codes.js';
 import { counted, hasRead, together } from '../names.js';
-import { doing, h, lead, nothing } from '../view.js';
+import { doing, h, nothing } from '../view.js';
+import { named } from './case_words.js';
+import { heading } from './officer.js';
+import { blockLink, table, when } from './table.js';
 
-const COLUMNS = ['when', 'who', 'what', 'why'];
+const TITLES = ['disclosures.when', 'disclosures.who', 'disclosures.what', 'disclosures.why', 'officer.block'];
 
 export async function show(here) {
   const find = doing(async (form) => here.go('disclosures', didIn(form.elements.code)));
   const form = h('form', { class: 'card stack', onsubmit: find },
-    codeField('code', words('patient.code'), { value: here.argument }), h('div', { class: 'row' }, h('button', { class: 'main' }, words('disclosures.show'))));
+    codeField('code', words('patient.code')), h('div', { class: 'row' }, h('button', { class: 'main' }, words('disclosures.show')),
+      h('a', { href: '#complaints' }, words('disclosures.byName'))));
   return [
-    h('h1', {}, words('page.disclosures')), lead(words('disclosures.lead')), form,
-    here.argument && await list(here, here.argument),
+    heading('disclosures', words('disclosures.lead')),
+    here.argument ? await list(here, here.argument) : form,
   ];
 }
 
@@ -41,10 +45,9 @@ async function list({ me, names }, patient) {
     const known = `purpose.${line.purpose}`;
     const why = line.emergency ? words('seen.inEmergency') : hasWords(known) ? words(known) : line.purpose;
     const what = line.action === 'read' ? counted(same) : line.action === 'pull-cohort' ? words('disclosures.export') : words('disclosures.copy', { what: counted(same) });
-    return [time(line.time), [name, about && h('br'), about], what, why];
+    return { cells: [when(line.time), named(name, about), what, why, blockLink(line.height)] };
   };
-  return h('section', { class: 'card part stack' }, h('div', {}, h('h2', {}, names.patient(patient)), h('p', { class: 'soft code' }, patient)), span,
-    h('table', {}, h('thead', {}, h('tr', {}, COLUMNS.map((name) => h('th', { scope: 'col' }, words(`disclosures.${name}`))))),
-      h('tbody', {}, together(read, (line) => [line.actor, line.action, line.purpose, line.emergency]).map((same) => h('tr', {}, cells(same).map((cell, i) => (i ? h('td', {}, cell) : h('th', { scope: 'row' }, cell))))))),
+  return h('section', { class: 'part stack' }, h('h2', {}, names.patient(patient)), span,
+    table(TITLES.map((title) => words(title)), together(read, (line) => [line.actor, line.action, line.purpose, line.emergency]).map(cells)),
     h('p', { class: 'row' }, h('button', { onclick: () => print() }, words('disclosures.print'))));
 }

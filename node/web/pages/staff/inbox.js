@@ -1,40 +1,70 @@
 // The privacy officer's inbox: emergencies, complaints and cases, with their deadlines.
+// #inbox has the cases since the last review, #inbox/7 those of some days, #inbox/LIST a list again, and #inbox/LIST-CASE one case.
 import { getAll } from '../../js/node.js';
-import { day, number, words } from '../../words/words.js';
+import { number, stated, time, words } from '../../words/words.js';
 import { missingDays } from '../looks.js';
-import { doing, h, lead, nothing, say, summary } from '../view.js';
-import { about, showCase, why } from './case.js';
-import { askNode, cut, field, gapLines, patientWords, scopeWords } from './officer.js';
+import { html, omitted } from '../template.js';
+import { doing, icon, say } from '../view.js';
+import { showCase } from './case.js';
+import { named, patientCell, whoOf, whomOf, why } from './case_words.js';
+import { askNode, field, gapLines, scopeWords } from './officer.js';
+import { table, when } from './table.js';
 
 /**
- * @typedef {import('./case.js').Case} Case
- * @typedef {{ kind: string, due: string, about: string, why: string, open: string, href: string, done?: HTMLElement }} Task
+ * @typedef {import('./case_words.js').Case} Case
+ * @typedef {{ kind: string, href: string, due: string, who: unknown, whom: unknown, why: unknown, open?: unknown }} Task
  */
 
 const CASES_SHOWN = 200;
+const DAYS = ['', '1', '7', '30'];
 
 /** @param {any} here */
 export async function show(here) {
-  if (here.argument) return showCase(here, here.argument);
+  const [, listId, name] = here.argument.match(/^([0-9a-f]{12,})?-?(c[0-9a-f]{9})?$/) ?? [];
+  if (name) return showCase(here, listId, name);
+  const days = DAYS.includes(here.argument) ? here.argument : '';
   const [emergencies, complaints, found] = await Promise.all([
-    emergenciesOf(here), askNode(here, 'complaints'), askNode(here, 'cases', { limit: CASES_SHOWN, looks: 1 }),
+    emergenciesOf(here), askNode(here, 'complaints'),
+    askNode(here, 'cases', { list_id: listId, from_ms: days ? daysAgo(Number(days)) : null, limit: CASES_SHOWN, looks: 1 }),
   ]);
   /** @type {Case[]} */
   const cases = found.cases;
   const [open, judged] = [cases.filter((each) => each.open), cases.filter((each) => !each.open)];
+  const caseTasks = (/** @type {Case[]} */ some) => some.map((each) => caseTask(found.list_id, each));
   // The law and the ledger set the first deadlines. Cases follow by their weight.
-  const tasks = [...emergencies, ...complaints.complaints.map((/** @type {any} */ each) => complaintTask(here, each))]
-    .sort((a, b) => a.due.localeCompare(b.due)).concat(open.map(caseTask));
-  return [
-    h('h1', {}, words('page.inbox')), lead(words('inbox.lead')),
-    tasks.length ? taskTable('inbox', tasks) : nothing(words('inbox.none')),
-    cut(open.length, found.open), cut(complaints.complaints.length, complaints.total),
-    checked(found),
-    judged.length > 0 && h('div', { class: 'part' },
-      summary(words('inbox.judged', { count: number(judged.length) }), taskTable('judged', judged.map(caseTask)))),
-    closing(here, found),
-  ];
+  const tasks = [...emergencies, ...complaints.complaints.map((/** @type {any} */ each) => complaintTask(here, found.list_id, each))]
+    .sort((a, b) => a.due.localeCompare(b.due)).concat(caseTasks(open));
+  const counts = { emergencies: emergencies.length, complaints: complaints.total, cases: found.open, late: tasks.filter(isOverdue).length };
+  const [shown, waiting] = [tasks.length, counts.emergencies + counts.complaints + counts.cases];
+  return html`<div class="officer stack">
+    <div class="row spread"><h1>${words('page.inbox')}</h1>${periods(found.scope.is_pending ? '' : days || null)}</div>
+    <dl class="tiles">${Object.entries(counts).map(([kind, count]) => html`
+      <div class=${kind === 'late' && count ? 'card alarm' : 'card'}><dt>${words(`tile.${kind}`)}</dt><dd>${number(count)}</dd></div>`)}</dl>
+    ${gaps(found)}
+    ${tasks.length ? taskTable('inbox', tasks, html`<span class="soft">${words('inbox.lead')}</span>`) : html`<p class="none">${words('inbox.none')}</p>`}
+    ${shown < waiting ? html`<p class="soft">${words('officer.cut', { shown: number(shown), total: number(waiting) })}</p>` : omitted}
+    <div>
+      ${checked(found)}
+      ${judged.length ? html`<details><summary>${words('inbox.judged', { count: number(judged.length) })}</summary>
+        ${taskTable('judged', caseTasks(judged))}</details>` : omitted}
+    </div>
+    ${closing(here, found)}
+  </div>`;
 }
+
+/**
+ * The beginning of a day. It is the same for each visit, so the node need not make the list again.
+ * @param {number} days
+ */
+function daysAgo(days) {
+  const now = new Date();
+  return new Date(now.getFullYear(), now.getMonth(), now.getDate() - days).getTime();
+}
+
+/** @param {string | null} current */
+const periods = (current) => html`<p class="periods no-print">${DAYS.map((each) => html`
+  <a href=${each ? `#inbox/${each}` : '#inbox'} aria-current=${each === current ? 'true' : omitted}>${
+  each ? words('inbox.days', { count: Number(each) }) : words('unusual.pending')}</a>`)}</p>`;
 
 /**
  * @param {any} here
@@ -47,67 +77,84 @@ async function emergenciesOf({ me, names }) {
   names.learn(ours);
   await names.lookPatients(ours.map(({ patient }) => patient), me);
   return ours.map((each) => ({
-    kind: 'emergency', due: each.review_by, why: words('inbox.withoutConsent'), open: '', href: '#judge',
-    about: words('unusual.look', { who: names.person(each.practitioner).name, patient: names.patient(each.patient) }),
+    kind: 'emergency', href: '#judge', due: each.review_by, why: words('inbox.withoutConsent'),
+    who: named(names.person(each.practitioner).name, names.person(each.practitioner).about), whom: names.patient(each.patient),
   }));
 }
 
 /**
  * @param {any} here
+ * @param {string} listId
  * @param {{ number: string, note: string, due: string, patient: any }} complaint
  * @returns {Task}
  */
-function complaintTask(here, { number: name, note, due, patient }) {
+function complaintTask(here, listId, { number: name, note, due, patient }) {
   const answered = doing(async () => {
     await askNode(here, 'complaint', { number: name, patient: patient.id, answered: true });
-    await here.show();
+    await here.go('inbox', listId);
     say(words('inbox.answered', { number: name }));
   });
   return {
-    kind: 'complaint', due, about: `${name}: ${patientWords(patient)}`, why: note, open: '', href: '#complaints',
-    done: h('button', { class: 'plain', onclick: answered }, words('inbox.answer')),
+    kind: 'complaint', href: `#complaints/${encodeURIComponent(name)}`, due, who: '', whom: patientCell(patient), why: named(name, note),
+    open: html`<button class="plain" @click=${answered}>${words('inbox.answer')}</button>`,
   };
 }
 
 /**
+ * @param {string} listId
  * @param {Case} each
  * @returns {Task}
  */
-const caseTask = (each) => ({
-  kind: each.kind, due: each.open ? each.due : '', about: about(each), why: why(each), href: `#inbox/${each.case}`,
-  open: words('inbox.openOf', { open: number(each.open), total: number(each.total) }),
-});
+function caseTask(listId, each) {
+  const [first] = each.looks;
+  return {
+    kind: each.kind, href: `#inbox/${listId}-${each.case}`, due: each.open ? each.due : '', why: why(each),
+    who: named(whoOf(each), each.people === 1 && first.department), whom: each.patients > 1 ? whomOf(each) : patientCell(first.patient),
+    open: html`<data class="whole" value=${each.open}>${words('inbox.openOf', { open: number(each.open), total: number(each.total) })}</data>`,
+  };
+}
+
+/** @param {Task} task */
+const isOverdue = ({ due }) => Date.parse(due) < Date.now();
+
+/** @param {Task} task */
+const deadline = (task) => (isOverdue(task)
+  ? html`<span class="mark">${when(task.due, (due) => words('inbox.overdue', { day: stated(due) }))}</span>` : when(task.due, stated));
 
 /**
  * @param {string} id
  * @param {Task[]} tasks
+ * @param {unknown} [tools]
  */
-const taskTable = (id, tasks) => h('div', { class: 'card', id }, h('table', {},
-  h('thead', {}, h('tr', {}, ['about', 'kind', 'why', 'open', 'due'].map((name) => h('th', { scope: 'col' }, words(`inbox.${name}`))))),
-  h('tbody', {}, tasks.map((task) => h('tr', { 'data-task': task.kind },
-    h('th', { scope: 'row' }, h('a', { href: task.href }, task.about)), h('td', {}, words(`task.${task.kind}`)), h('td', {}, task.why),
-    h('td', { class: 'whole' }, task.done ?? task.open),
-    h('td', { class: 'when' }, task.due && (Date.parse(task.due) < Date.now()
-      ? h('span', { class: 'mark' }, words('inbox.overdue', { day: day(task.due) })) : day(task.due))))))));
+const taskTable = (id, tasks, tools) => html`<div id=${id}>${table(
+  ['inbox.kind', 'disclosures.who', 'officer.patient', 'inbox.why', 'inbox.open', 'inbox.due'].map((title) => words(title)),
+  tasks.map((task) => ({
+    data: { task: task.kind },
+    cells: [html`<a href=${task.href}>${words(`task.${task.kind}`)}</a>`, task.who, task.whom, task.why, task.open, task.due && deadline(task)],
+  })), tools)}</div>`;
 
 /**
- * What the cases cover. Missing days and tables stay in sight, because they may hide a case.
+ * Missing days and tables stay in sight, because they may hide a case.
  * @param {any} found
  */
-function checked(found) {
-  const gaps = [...missingDays(found.coverage).map((/** @type {string} */ each) => h('li', {}, each)), ...gapLines(found.gaps)];
-  const counts = { all: number(found.visits), explained: number(found.explained), cases: number(found.total) };
-  return h('section', { class: 'part stack' },
-    gaps.length > 0 && h('ul', { class: 'card lines', id: 'gaps' }, gaps),
-    summary(words('inbox.counts', counts), h('p', {}, scopeWords(found.scope)),
-      found.services.map((/** @type {{ department: string, people: number, looks: number }} */ each) =>
-        h('p', {}, words('inbox.service', { department: each.department, people: number(each.people), looks: number(each.looks) })))));
+function gaps(found) {
+  const [days, checks] = [missingDays(found.coverage), gapLines(found.gaps)];
+  return !days.length && !checks.length ? omitted : html`<ul class="card lines" id="gaps">
+    ${days.map((/** @type {string} */ each) => html`<li><span>${each} <a href="#deliveries">${words('page.deliveries')}</a></span></li>`)}${checks}</ul>`;
 }
 
+/** @param {any} found */
+const checked = ({ visits, explained, total, scope, services }) => html`<details id="compared">
+  <summary>${icon('check')}${words('inbox.counts', { all: number(visits), explained: number(explained), cases: number(total), time: time(scope.listed) })}</summary>
+  <div class="tight"><p>${scopeWords(scope)}</p>
+  ${services.map((/** @type {{ department: string, people: number, looks: number }} */ each) =>
+    html`<p>${words('inbox.service', { department: each.department, people: number(each.people), looks: number(each.looks) })}</p>`)}</div>
+</details>`;
+
 /**
- * The review that ends this list. The next inbox begins with the lines after it.
+ * The review that ends this list. If that began at the last review, the next inbox begins with the lines after it.
  * @param {any} here
- * @param {{ list_id: string, open: number }} found
+ * @param {{ list_id: string, open: number, scope: { is_pending: boolean } }} found
  */
 function closing(here, found) {
   const sign = doing(async (/** @type {HTMLFormElement} */ form) => {
@@ -116,8 +163,13 @@ function closing(here, found) {
     await here.go('reviews');
     say(words('unusual.signed'));
   });
-  return h('form', { id: 'review', class: 'card part stack', onsubmit: sign }, h('h2', {}, words('inbox.close')),
-    h('p', {}, words('inbox.closing'), ' ', found.open > 0 && h('strong', {}, words('inbox.stillOpen', { count: number(found.open) }))),
-    !here.me.isByLogin && field('by', words('unusual.name'), { required: true, maxlength: 200 }), field('note', words('unusual.note')),
-    h('p', { class: 'row' }, h('button', { id: 'sign' }, words('unusual.sign'))));
+  return !found.scope.is_pending ? omitted : html`<form id="review" class="card stack" @submit=${sign}>
+    <h2>${words('inbox.close')}</h2>
+    <p>${words('inbox.closing')} ${found.open ? html`<strong>${words('inbox.stillOpen', { count: number(found.open) })}</strong>` : omitted}</p>
+    <div class="fields">
+      ${here.me.isByLogin ? omitted : field('by', words('unusual.name'), { required: true, maxlength: 200 })}
+      ${field('note', words('unusual.note'))}
+      <p><button id="sign">${words('unusual.sign')}</button></p>
+    </div>
+  </form>`;
 }

@@ -1,28 +1,24 @@
 // What the privacy officer's pages about the access log share.
 import { post } from '../../js/node.js';
-import { day, hasWords, listed, number, time, words } from '../../words/words.js';
+import { hasWords, listed, number, time, words } from '../../words/words.js';
 import { nameAndBirth, shortName } from '../names.js';
 import { doing, h, lead, nothing, several } from '../view.js';
 
-const PAGES = ['unusual', 'complaints', 'people', 'breach', 'reviews'];
+const PAGES = ['complaints', 'disclosures', 'people', 'breach', 'reviews', 'deliveries'];
 
 export const askNode = ({ me }, name, asked = {}) => post(me, `/v1/officer/${name}`, asked);
 
 /** The top of a page, with the way to the others. */
 export const heading = (page, text) => [
-  h('p', { class: 'row no-print' }, PAGES.map((each) => h('a', {
-    class: each === page ? 'button main' : 'button', href: `#${each}`, 'aria-current': each === page && 'page',
-  }, words(`tab.${each}`)))),
-  h('div', { class: 'part' }, h('h1', {}, words(`page.${page}`))), h('div', { class: 'no-print' }, lead(text)),
+  h('div', { class: 'row spread' }, h('h1', {}, words(`page.${page}`)),
+    h('p', { class: 'periods no-print' }, PAGES.map((each) => h('a', { href: `#${each}`, 'aria-current': each === page && 'page' }, words(`tab.${each}`))))),
+  h('div', { class: 'no-print' }, lead(text)),
 ];
 
 export const field = (name, label, attributes = {}) =>
   h('label', { class: 'field' }, label, h('input', { name, autocomplete: 'off', maxlength: 500, ...attributes }));
 export const facts = (pairs) =>
   h('dl', { class: 'facts' }, pairs.filter(([, value]) => value).map(([name, value]) => [h('dt', {}, name), h('dd', {}, value)]));
-export const table = (titles, rows) => h('table', {},
-  h('thead', {}, h('tr', {}, titles.map((title) => h('th', { scope: 'col' }, title)))),
-  h('tbody', {}, rows.map(([first, ...rest]) => h('tr', {}, h('th', { scope: 'row' }, first), rest.map((cell) => h('td', {}, cell))))));
 export const printButton = () => h('button', { type: 'button', onclick: () => print() }, words('disclosures.print'));
 
 /** Show something in a place, and take the keyboard and screen readers there. */
@@ -31,13 +27,12 @@ export function showIn(place, ...content) {
   place.firstChild.focus();
 }
 
-export const numbersOf = ({ numbers }) => numbers.map((each) => each.split('|').at(-1)).join(', ');
 export function patientName(patient) {
   if (patient.name) return nameAndBirth(patient);
   return patient.id ? (patient.numbers.length ? words('officer.unnamed') : shortName(patient.did)) : words('officer.forgotten');
 }
 export const patientWords = (patient) =>
-  (patient.numbers.length ? words('officer.numbered', { name: patientName(patient), number: numbersOf(patient) }) : patientName(patient));
+  (patient.numbers.length ? words('officer.numbered', { name: patientName(patient), number: patient.number }) : patientName(patient));
 export const accountWords = ({ id, name, source }) => (source === 'caretrace'
   ? words('officer.inCareTrace', { name: name || id.slice(-6) }) : words('officer.account', { name: name || id, id, source }));
 export const kindWords = (kinds) => kinds.map((kind) => (hasWords(`named.${kind}`) ? words(`named.${kind}`) : kind)).join(', ');
@@ -58,7 +53,6 @@ export function scopeWords({ from, until, listed: listedAt, after_seal: after, s
 export const gapLines = (gaps) => Object.entries(gaps).map(([gap, count]) =>
   h('li', { 'data-gap': gap }, words('officer.gap', { count: number(count), what: words(`gap.${gap}`) })));
 export const cut = (shown, total) => shown < total && h('p', { class: 'soft' }, words('officer.cut', { shown: number(shown), total: number(total) }));
-export const dayOfUtc = (moment) => day(`${moment.slice(0, 10)}T12:00`);
 
 /** The first and the last day of a form, in the browser's time zone. */
 export function periodOf({ elements: { from, until } }) {
@@ -80,8 +74,8 @@ export function accountForms(here, id, { more = [], needsFrom = false, label, se
     return send(form, chosen());
   }) },
   h('fieldset', {}, h('legend', {}, words('officer.accounts')), choices),
-  field('from', words(needsFrom ? 'officer.from' : 'officer.fromMonth'), { type: 'date', required: needsFrom }),
-  field('until', words('officer.until'), { type: 'date' }), more, h('p', { class: 'row' }, h('button', { class: 'main' }, label)));
+  h('div', { class: 'fields' }, field('from', words(needsFrom ? 'officer.from' : 'officer.fromMonth'), { type: 'date', required: needsFrom }),
+    field('until', words('officer.until'), { type: 'date' }), more, h('p', {}, h('button', { class: 'main' }, label))));
   const find = doing(async ({ elements }) => {
     const { accounts, more: hasMore } = await askNode(here, 'accounts', { text: elements.who.value });
     for (const unchosen of choices.querySelectorAll('input:not(:checked)')) unchosen.closest('label').remove();
@@ -91,5 +85,5 @@ export function accountForms(here, id, { more = [], needsFrom = false, label, se
     form.hidden = !choices.childElementCount;
   });
   return h('div', { class: 'stack' }, h('form', { id: `${id}-find`, class: 'card stack', 'data-resume': true, onsubmit: find },
-    field('who', words('officer.who'), { required: true }), h('p', { class: 'row' }, h('button', {}, words('officer.find'))), message), form);
+    h('div', { class: 'fields' }, field('who', words('officer.who'), { required: true }), h('p', {}, h('button', {}, words('officer.find')))), message), form);
 }

@@ -1,9 +1,10 @@
 // What one of the hospital's people has looked at, in its own systems and through CareTrace, and whom they have searched for.
-import { time, words } from '../../words/words.js';
+import { words } from '../../words/words.js';
 import { h, nothing } from '../view.js';
 import {
-  accountForms, accountWords, askNode, cut, facts, heading, patientWords, periodOf, printButton, scopeWords, showIn, table, visitWords,
+  accountForms, accountWords, askNode, cut, facts, heading, patientWords, periodOf, printButton, scopeWords, showIn, visitWords,
 } from './officer.js';
+import { table, when } from './table.js';
 
 export function show(here) {
   const place = h('div', { id: 'found' });
@@ -11,8 +12,8 @@ export function show(here) {
     place.replaceChildren();
     const found = await askNode(here, 'person', { accounts, ...periodOf(form), limit: 1000 });
     const visits = found.visits.map((each) =>
-      [time(each.first), patientWords(each.patient), [visitWords(each), accounts.length > 1 && [h('br'), accountWords(each.account)]]]);
-    const searches = found.searches.map((each) => [time(each.time), each.typed, each.found.map(patientWords).join('; ') || words('officer.nobody')]);
+      ({ cells: [when(each.first), patientWords(each.patient), h('div', {}, visitWords(each), accounts.length > 1 && [h('br'), accountWords(each.account)])] }));
+    const searches = found.searches.map((each) => ({ cells: [when(each.time), each.typed, each.found.map(patientWords).join('; ') || words('officer.nobody')] }));
     showIn(place,
       facts([[words('officer.accounts'), found.accounts.map(accountWords).join('; ')], [words('officer.lines'), scopeWords(found.scope)]]),
       h('h2', {}, words('people.looked')),

@@ -1,52 +1,55 @@
 // What a privacy officer looks into: who of ours read elsewhere or here, who else read here, and who was refused.
 import { getAll } from '../../js/node.js';
-import { time, words, wordsWith } from '../../words/words.js';
+import { words } from '../../words/words.js';
 import { counted, together } from '../names.js';
-import { h, lead, nothing, part, summary } from '../view.js';
+import { html, omitted } from '../template.js';
+import { named } from './case_words.js';
+import { blockLink, table, when } from './table.js';
 
 const DAY_MS = 86_400_000;
 const DAYS = ['7', '30', '365'];
 
-/** The question that a line of the trail belongs to; null if it is of no interest here. */
-export function finding(line, ...names) {
+/**
+ * The question that a line of the trail belongs to; null if it is of no interest here.
+ * @param {any} line
+ * @param {string[]} ours this hospital, and those that it has taken over
+ */
+function finding(line, ours) {
   // Patients who read their own records are none of the hospital's people.
   if (line.action !== 'read' || line.actor === line.patient) return null;
-  const concernsUs = names.includes(line.custodian) || names.includes(line.sponsor);
   if (line.outcome !== 'ok') return 'refused';
   if (!line.served) return null; // It was permitted, and nobody has read anything.
-  if (names.includes(line.member)) return names.includes(line.custodian) ? 'own' : 'elsewhere';
-  return concernsUs ? 'here' : null;
+  if (ours.includes(line.member)) return ours.includes(line.custodian) ? 'own' : 'elsewhere';
+  return ours.includes(line.custodian) || ours.includes(line.sponsor) ? 'here' : null;
 }
 
-export async function show(here) {
-  const { me, names } = here;
-  const days = DAYS.includes(here.argument) ? here.argument : DAYS[0];
-  const query = { member: me.member, from: new Date(Date.now() - days * DAY_MS).toISOString() };
-  const lines = await getAll(me, '/v1/audit/network', query, 'entries', 'after');
+/** @param {any} here */
+export async function show({ me, names, argument }) {
+  const days = DAYS.includes(argument) ? argument : DAYS[0];
+  const query = { member: me.member, from: new Date(Date.now() - Number(days) * DAY_MS).toISOString() };
+  /** @type {[any[], { name: string, predecessors?: string[] }[]]} */
+  const [lines, members] = await Promise.all([
+    getAll(me, '/v1/audit/network', query, 'entries', 'after'), getAll(me, '/v1/members', {}, 'members', 'after'),
+  ]);
   names.learn(lines);
-  const members = await getAll(me, '/v1/members', {}, 'members', 'after');
-  const predecessors = members.find(({ name }) => name === me.member)?.predecessors ?? [];
-  const found = lines.reverse().map((line) => [finding(line, me.member, ...predecessors), line]);
-  await names.lookPatients(found.filter(([of]) => of).map(([, { patient }]) => patient).filter(Boolean), me);
-  return [
-    h('h1', {}, words('page.readings')), lead(words('readings.lead')),
-    h('p', { class: 'row' }, DAYS.map((each) => h('a', {
-      class: each === days ? 'button main' : 'button', href: `#readings/${each}`, 'aria-current': each === days && 'true',
-    }, words('readings.days', { count: Number(each) })))),
-    ['elsewhere', 'here', 'own', 'refused'].map((question) => [
-      part(words(`readings.${question}`)), people(here, found.filter(([of]) => of === question).map(([, line]) => line)),
-    ]),
-  ];
-}
-
-function people({ names }, lines) {
-  if (!lines.length) return nothing(words('readings.none'));
-  return h('div', { class: 'stack' }, [...new Set(lines.map((line) => line.actor))].map((actor) => {
-    const theirs = lines.filter((line) => line.actor === actor);
-    const person = names.person(actor);
-    const title = wordsWith('readings.person', { who: h('strong', {}, person.name), what: counted(theirs) });
-    return h('article', { class: 'card tight' }, h('p', {}, title), h('p', { class: 'soft' }, person.about),
-      summary(words('seen.each'), h('ul', { class: 'lines' }, together(theirs, ({ patient }) => patient).map((same) => h('li', {},
-        h('span', {}, counted(same), ', ', names.patient(same[0].patient)), h('span', { class: 'soft' }, time(same[0].time)))))));
-  }));
+  const ours = [me.member, ...members.find(({ name }) => name === me.member)?.predecessors ?? []];
+  const found = lines.reverse().map((line) => ({ ...line, finding: finding(line, ours) })).filter((line) => line.finding);
+  await names.lookPatients(found.map(({ patient }) => patient).filter(Boolean), me);
+  const rows = together(found, (/** @type {any} */ line) => [line.finding, line.actor, line.patient]).map((/** @type {any[]} */ same) => {
+    const [line] = same;
+    const { name, about } = names.person(line.actor);
+    return {
+      data: { finding: line.finding },
+      cells: [when(line.time), named(name, about), line.patient && names.patient(line.patient), counted(same),
+        words(`readings.${line.finding}`), blockLink(line.height)],
+    };
+  });
+  const titles = ['disclosures.when', 'disclosures.who', 'officer.patient', 'disclosures.what', 'inbox.kind', 'officer.block'];
+  return html`<div class="officer stack">
+    <div class="row spread"><h1>${words('page.readings')}</h1>
+      <p class="periods no-print">${DAYS.map((each) => html`
+        <a href="#readings/${each}" aria-current=${each === days ? 'true' : omitted}>${words('readings.days', { count: Number(each) })}</a>`)}</p></div>
+    <p class="soft">${words('readings.lead')}</p>
+    ${rows.length ? table(titles.map((title) => words(title)), rows) : html`<p class="none">${words('readings.none')}</p>`}
+  </div>`;
 }

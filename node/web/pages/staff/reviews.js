@@ -1,7 +1,7 @@
 // The signed reviews with the result of their check, what staff had the hospital sign, and what the officers have looked at.
-import { time, words } from '../../words/words.js';
+import { day, time, words } from '../../words/words.js';
 import { h, nothing, part, rows } from '../view.js';
-import { accountWords, askNode, cut, dayOfUtc, facts, gapLines, heading, patientWords, printButton, scopeWords } from './officer.js';
+import { accountWords, askNode, cut, facts, gapLines, heading, patientWords, printButton, scopeWords } from './officer.js';
 
 export async function show(here) {
   const found = await askNode(here, 'reviews', { limit: 30 });
@@ -42,6 +42,6 @@ function card(review) {
     officer && h('ul', { class: 'lines' }, gapLines(review.gaps), review.findings.map((each) => h('li', {},
       h('span', {}, words('unusual.look', { who: accountWords(each.account), patient: patientWords(each.patient) }), h('br'),
         h('strong', {}, words(`judged.${each.verdict}`)), ': ', each.reason),
-      h('span', { class: 'soft' }, dayOfUtc(each.first))))),
+      h('span', { class: 'soft' }, day(each.first))))),
     review.forgotten > 0 && h('p', { class: 'soft' }, words('reviews.forgotten', { count: review.forgotten })));
 }

@@ -1,0 +1,43 @@
+// What the inbox and the page of one case both say about it.
+import { hasWords, number, stated, words } from '../../words/words.js';
+import { html, omitted } from '../template.js';
+import { patientName } from './officer.js';
+
+/**
+ * @typedef {{ look: string, account: any, department: string, patient: any, first: string, reasons: string[],
+ *   stays: import('../../js/timeline.js').Stay[], verdict: string | null, reason: string | null, acts: string[], kinds: string[],
+ *   count: number, failed: number }} Look
+ * @typedef {{ case: string, kind: string, reasons: string[], people: number, patients: number, count: number | null,
+ *   usual: number | null, due: string, total: number, open: number, looks: Look[] }} Case
+ */
+
+const GRAVE = ['oneself', 'address'];
+
+/**
+ * A name, with a smaller line below it.
+ * @param {unknown} name
+ * @param {unknown} [detail]
+ */
+export const named = (name, detail) => html`${name} ${detail ? html`<div class="soft">${detail}</div>` : omitted}`;
+
+/** @param {Look} look */
+export const personOf = ({ account }) => account.name || account.id;
+
+/** @param {any} patient */
+export const patientCell = (patient) => named(patient.name ?? patientName(patient),
+  [patient.birth_date && stated(patient.birth_date), patient.number && words('officer.number', { number: patient.number })].filter(Boolean).join(' · '));
+
+/** @param {Case} found */
+export const whoOf = ({ people, looks: [first] }) => (people > 1 ? words('case.people', { count: number(people) }) : personOf(first));
+
+/** @param {Case} found */
+export const whomOf = ({ patients, looks: [first] }) =>
+  (patients > 1 ? words('case.patients', { count: number(patients) }) : patientName(first.patient));
+
+/** @param {string[]} reasons */
+export const tags = (reasons) => reasons.map((reason) => html`<span class=${GRAVE.includes(reason) ? 'reason grave' : 'reason'}>${
+  hasWords(`unusually.${reason}`) ? words(`unusually.${reason}`) : reason}</span> `);
+
+/** @param {Case} found */
+export const why = ({ kind, reasons, count, usual }) =>
+  named(tags(reasons), count && words(`why.${kind}`, { count: number(count), usual: number(usual) }));

@@ -1,0 +1,69 @@
+// The privacy officer's tables, timeline and list of one patient.
+import assert from 'node:assert/strict';
+import test from 'node:test';
+import { drawn } from './document.mjs';
+
+process.env.TZ = 'Europe/Berlin';
+globalThis.location = { origin: 'http://localhost' };
+document.documentElement.dataset.role = 'staff';
+const load = (name) => import(new URL(`../../../node/web/${name}`, import.meta.url));
+const { loadWords, loadWordsOf } = await load('words/words.js');
+await loadWords('en', true);
+await loadWordsOf('officer');
+const { html } = await load('pages/template.js');
+const { chosenIn, table, when } = await load('pages/staff/table.js');
+const { scaleOf } = await load('js/timeline.js');
+
+const NAMES = ['Ward 10', 'Ärzte', 'Ward 9', 'Zoll', 'Ward 2', 'Billing'];
+const listing = () => table(['Name', 'When'], NAMES.map((name, at) => ({
+  cells: [html`<input type="checkbox" value=${name} checked>${name}`, when(`2026-0${6 - at}-01T10:00:00Z`)],
+})));
+
+test('a table sorts names as people do, and times by their time', async () => {
+  const made = listing();
+  const sortedBy = async (column) => {
+    await made.all('thead button')[column].happens('click');
+    return chosenIn(made);
+  };
+  assert.deepEqual(await sortedBy(0), ['Ärzte', 'Billing', 'Ward 2', 'Ward 9', 'Ward 10', 'Zoll']);
+  assert.deepEqual(await sortedBy(1), [...NAMES].reverse());
+  assert.deepEqual(await sortedBy(1), NAMES);
+});
+
+test('a ticked row that the filter hides is not chosen, and keeps its tick', async () => {
+  const made = listing();
+  const filtered = async (value) => {
+    await Object.assign(made.querySelector('[type=search]'), { value }).happens('input');
+    return chosenIn(made);
+  };
+  made.querySelector('[value="Ward 9"]').checked = false;
+  assert.deepEqual(await filtered('ARZT'), ['Ärzte']);
+  assert.match(made.textContent, /This shows 1 of 6/);
+  assert.deepEqual(await filtered(' ward '), ['Ward 10', 'Ward 2']);
+});
+
+test('the night in which clocks go back is an hour longer, and an old stay has no band', () => {
+  const scale = scaleOf(['2026-10-25T02:00:00Z']);
+  assert.deepEqual(scale.nights.map(({ width }) => Math.round(width * 97 / 100)), [5, 5, 6, 5]);
+  const [old, open] = [{ start: '2026-01-01T00:00:00Z', end: '2026-01-05T00:00:00Z' }, { start: '2026-10-01T00:00:00Z', end: null }];
+  assert.deepEqual(scale.bandsOf([old, open, { ...open }]), [{ stay: open, from: 0, width: 100 }]);
+});
+
+test('a patient is headed by the hospital\'s number alone, and reads count their records', async () => {
+  const did = 'did:key:pia';
+  const patient = { id: did, did, name: 'Pia Weiss', numbers: ['http://hl7.org/fhir/sid/us-ssn|999-11-2222', 'urn:north|2196060'], number: '2196060', complaints: [] };
+  const looks = Array.from({ length: 128 }, (_, at) => ({
+    origin: 'ledger', action: 'read', outcome: 'ok', state: 'served', actor: 'did:key:ben', actor_name: 'Dr Ben Osei', member: 'north', patient: did,
+    record: `r-${at}`, category: 'laboratory', time: '2026-05-01T10:00:00Z', height: 77, transaction: 'ab',
+  }));
+  const answers = { '/v1/officer/patients': { patients: [patient] }, '/v1/officer/looks': { looks, next: null, patients: [did], logs: [] } };
+  globalThis.fetch = async (path) => new Response(JSON.stringify(answers[path.split('?')[0]]));
+  const [{ Names }, { show }] = await Promise.all([load('pages/names.js'), load('pages/staff/complaints.js')]);
+  const me = { kind: 'staff', member: 'north' };
+
+  const page = drawn(await show({ me, names: new Names(me, []), argument: '2196060' }));
+
+  assert.equal(page.querySelector('#found h2').textContent, 'Pia Weiss, no. 2196060');
+  assert.match(page.querySelector('#list tbody').textContent, /CareTrace: 128 laboratory results\s+77/);
+  assert.equal(page.querySelector('#list tbody a').getAttribute('href'), '#block/77');
+});
