@@ -1,7 +1,7 @@
 """Remembers the last hour of the network as this node saw it, for the operator's page. It stays in memory."""
 
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 
 import trio
@@ -37,6 +37,14 @@ class Observation:
     leader: str
     view: tuple[int, int]
     lag: int
+
+
+def lag_of(own: int, blocks_behind: int, reported: Iterable[int], *, is_observer: bool) -> int:
+    """Return how far the slowest is behind: this node at the height ``own``, or a validator that has reported one."""
+    # An observer's reports are old. A vote reports only the block before its own, so a report may be one too low.
+    others = [] if is_observer else [height + 1 for height in reported]
+    # Attack: a validator reports a height that does not exist. Only certified blocks count as the newest.
+    return own + blocks_behind - min([own, *others])
 
 
 class Recorder:

@@ -47,7 +47,7 @@ from node.member.threads import in_thread
 from node.network.peers import REFUSED, PeerStatus
 from node.records.registrations import Registration, Registrations
 from node.records.sampling import Sampling
-from node.runtime.last_hour import Observation, Recorder
+from node.runtime.last_hour import Observation, Recorder, lag_of
 from node.runtime.login_watch import LoginWatch
 from node.runtime.parts import BEHIND_BLOCKS_MAX, Parts, wall_ms
 from node.runtime.supervision import Supervisor
@@ -130,17 +130,13 @@ class NodeStatus:
         """Return what ``recorder`` notes of the network each second."""
         parts, validators, voters = self._parts, self._parts.opened.ledger.validators, self.voters()
         engine, has_quorum = parts.driver.engine, len(voters) >= validators.quorum
-        own = parts.chain.head.header.height
-        # Attack: a validator reports a height that does not exist. Only certified blocks count as the newest.
-        newest = own + parts.catch_up.blocks_behind
-        # A vote for a block reports only the block before it, so a report may be one too low.
-        lowest = min([own, *(height + 1 for height in parts.heights.values())])
+        own, behind = parts.chain.head.header.height, parts.catch_up.blocks_behind
         return Observation(
             connected={peer.name: peer.connected for peer in parts.network.statuses()},
             has_quorum=has_quorum,
             leader=engine.primary if has_quorum and engine.primary in voters else "",
             view=(validators.epoch, engine.view),
-            lag=newest - lowest,
+            lag=lag_of(own, behind, parts.heights.values(), is_observer=parts.catch_up.is_observer),
         )
 
     def duties(self) -> list[Duty]:

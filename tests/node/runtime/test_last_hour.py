@@ -9,7 +9,7 @@ from msgspec import UNSET
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.codec import encode
 from caretrace.protocol.members import ProposalEnded, ProposalVoted
-from node.runtime.last_hour import EVENTS_MAX, HOUR_MS, STARTING_MS, TIMED_CALLS_MAX, Observation, Recorder
+from node.runtime.last_hour import EVENTS_MAX, HOUR_MS, STARTING_MS, TIMED_CALLS_MAX, Observation, Recorder, lag_of
 
 START_MS = 1_800_000_000_000
 WELL = Observation(connected={"east": True, "west": True}, has_quorum=True, leader="east", view=(0, 0), lag=0)
@@ -89,6 +89,11 @@ async def test_the_slowest_call_of_this_node_sets_the_time_to_commit(autojump_cl
     node.commits(b"of another node")
 
     assert node.figures("commit_ms") == [2500, None]
+
+
+def test_the_lag_is_that_of_the_slowest_but_an_observer_knows_only_its_own() -> None:
+    assert [lag_of(80, 0, reported, is_observer=False) for reported in ([], [79, 10**9], [69, 80])] == [0, 0, 10]
+    assert lag_of(80, 3, [69], is_observer=True) == 3
 
 
 def test_votes_are_listed_with_their_block() -> None:
