@@ -124,8 +124,10 @@ def take_the_copy_back(phone: Browser) -> None:
     phone.see("[data-waiting]", "You took back a copy")
     phone.press("nav a", "Activity")
     assert "Checked" not in phone.see("main", "does not answer")
+    address = phone.run("return location.href")
+    phone.leave()  # Otherwise this page may send the call too, and the node refuses the second copy.
     phone.connect(is_connected=True)
-    phone.run("location.reload()")
+    phone.open(address)
     until(lambda: not phone.outbox())
     phone.see("#checked.passed", "Checked")
     check(phone, OFFLINE)
