@@ -172,7 +172,7 @@ def choose_hospital(session: Session, who: str | None, signer: str | None, late_
     before, name = session.present_name(moved.fields["before"]), session.wallet.shown(patient)
     notes = [
         f"{session.status.member} does not know the patient's name yet: caretrace patient name",
-        "passkeys work only on the old hospital's pages; sign in at the new one with the sheet, and add one there",
+        "passkeys work only on the old hospital's pages; sign in at the new one with the recovery code, and add one",
         "the old hospital sends e-mails until you turn them off there; for the new one: caretrace mail on",
     ]
     if _has_sealed_rule(session, patient):
