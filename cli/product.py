@@ -138,7 +138,7 @@ def shipments(session: Session) -> Answer:
 @click.option("--lot", metavar="LOT", required=True, help="The lot number.")
 @reading
 def show_lot(session: Session, gtin: str, lot: str) -> Answer:
-    """Show the maker and expiry of a lot, and whether it is recalled.
+    """Show the manufacturer and expiry of a lot, and whether it is recalled.
 
     After a recall, the member that recalled the lot and the regulators also see how many packs each member has. Each
     member sees which of its own patients are affected. given_unusable lists packs that were given out unchecked, and
@@ -152,7 +152,7 @@ def show_lot(session: Session, gtin: str, lot: str) -> Answer:
 @click.argument("quarantine_id", metavar="QUARANTINE")
 @reading
 def show_case(session: Session, quarantine_id: str) -> Answer:
-    """Show why packs are in quarantine, by when their maker has to decide, and what it decided."""
+    """Show why packs are in quarantine, by when their manufacturer has to decide, and what it decided."""
     fields = session.node.get(
         f"/v1/products/quarantines/{quote(find_id(session, IdKind.QUARANTINE, quarantine_id))}", Json
     )
@@ -160,10 +160,10 @@ def show_case(session: Session, quarantine_id: str) -> Answer:
 
 
 @product.command("cases", example="caretrace product cases --overdue --node maker")
-@click.option("--overdue", is_flag=True, help="Only packs whose maker is late.")
+@click.option("--overdue", is_flag=True, help="Only packs whose manufacturer is late.")
 @reading
 def show_cases(session: Session, overdue: bool) -> Answer:
-    """List packs in quarantine whose maker has not decided yet, the most urgent first."""
+    """List packs in quarantine whose manufacturer has not decided yet, the most urgent first."""
     fields = session.node.get("/v1/products/quarantines", Json, overdue=overdue)
     names = ("quarantine", "status", "due", "reason", "gtin", "lot", "units", "maker")
     rows = [[*(each.get(name) for name in names), _first_serials(each)] for each in _list(fields, "quarantines")]
@@ -196,18 +196,18 @@ def rights(session: Session) -> Answer:
 _LAST_S = int(datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC).timestamp())
 """Later expiries are shown as this day."""
 _TO_DO = {
-    "unknown": "put it aside and tell the maker: the ledger knows no such pack",
-    "wrong-lot": "read the lot and the serial number again; if they are right, put the pack aside and tell the maker",
-    "wrong-expiry": "read the expiry again; if it is right, put the pack aside and tell the maker",
+    "unknown": "put it aside and tell the manufacturer: the ledger knows no such pack",
+    "wrong-lot": "read lot and serial number again; if they are right, put the pack aside and tell the manufacturer",
+    "wrong-expiry": "read the expiry again; if it is right, put the pack aside and tell the manufacturer",
     "expired": "put it aside",
-    "recalled": "put it aside, and follow the maker's instructions",
-    "quarantined": "put it aside until the maker has decided: caretrace product cases",
+    "recalled": "put it aside, and follow the manufacturer's instructions",
+    "quarantined": "put it aside until the manufacturer has decided: caretrace product cases",
     "dispensed": "do not give it to anybody: it was dispensed before, and this pack may be a copy",
     "duplicate-scan": "put it aside: two members scanned it, so one of them has a copy",
     "not-covered": "check it in another way: no member of this network makes this product",
     "not-here": "put it aside: the number is genuine, but this member does not hold the pack, so it may be a copy",
     "sent": "put it aside: this member has shipped the pack with this number",
-    "illegitimate": "do not use it: its maker or a regulator found that it is not genuine",
+    "illegitimate": "do not use it: its manufacturer or a regulator found that it is not genuine",
     "given-here": "this member has dispensed it. If that was a mistake: caretrace product undo",
     "cannot-say": "check it later: this node may have missed a recall (caretrace status)",
     "scan-again": "correct the scanner's setting and scan it again: the barcode had to be guessed",
@@ -253,7 +253,7 @@ def _look_up_pack(session: Session, pack: One, *, in_hand: bool = True) -> tuple
 
 
 def _look_up_lot(session: Session, pack: One, *, in_hand: bool) -> tuple[Answer, bytes | None]:
-    """Do the same for a pack of which only the lot is known. The proof shows maker, expiry and a recall of the lot."""
+    """Do the same for a pack of which only the lot is known. The proof shows manufacturer, expiry and recall."""
     asked = {"guessed": isinstance(pack, Guessed), "in_hand": in_hand, "exp": pack.expiry}
     fields = session.node.get("/v1/products/lot-verdict", Json, gtin=pack.gtin, lot=pack.lot, **asked)
     proof = bytes.fromhex(part_of(fields, "proof", Hex))
@@ -271,7 +271,7 @@ def _look_up_lot(session: Session, pack: One, *, in_hand: bool) -> tuple[Answer,
         lot.member,
         min(lot.expiry_s, _LAST_S),
     ):
-        raise _unproven("the node's proof has another maker or expiry than its answer")
+        raise _unproven("the node's proof has another manufacturer or expiry than its answer")
     doubt, time = said_long_ago(header.time_ms, session.genesis), rfc3339(header.time_ms)
     fields |= {"proven": True, "height": header.height, "time": time, "current": not doubt}
     word = f"only the lot, as it was at {time}, after block {header.height}. No single pack was checked"
@@ -309,7 +309,7 @@ def require_proven(pack: One, told: Json, proven: ProvenPack | None) -> None:
     if verdict != true_verdict and not (true_verdict == "genuine" and verdict in _DOUBTS):
         raise _unproven(f"the node says {verdict}, but its proof says {true_verdict}")
     if (told.get("lot"), told.get("maker")) != (proven.lot, proven.maker):
-        raise _unproven("the node's proof has another lot or maker than its answer")
+        raise _unproven("the node's proof has another lot or manufacturer than its answer")
     if _seconds(told.get("expiry")) != min(proven.expiry_s, _LAST_S):
         raise _unproven("the node's proof has another expiry than its answer")
 
@@ -402,7 +402,7 @@ def ship(
     """Ship packs and containers to another member.
 
     Goods that it does not accept in time are yours again. Other members see that goods move, but not from whom to whom.
-    Recalled, expired and quarantined packs can only go to their maker or to a regulator.
+    Recalled, expired and quarantined packs can only go to their manufacturer or to a regulator.
     """
     wish = goods | {"to": to, "until_s": until_s, "documents": list(documents), "price": price}
     return _act(session, "ship", wish, "shipment")
@@ -496,7 +496,7 @@ def issue(session: Session, ward: str, gtin: str, lot: str | None, numbers: list
 @click.option("--patient", "who", metavar="PATIENT", help="Without a serial number: the patient who had it.")
 @writing
 def take_back(session: Session, pack: One, who: str | None) -> Answer:
-    """Take back a pack that was dispensed here. It stays in quarantine until its maker clears it.
+    """Take back a pack that was dispensed here. It stays in quarantine until its manufacturer clears it.
 
     If it has no serial number, or was implanted with --serial-unknown, name its lot and the patient.
     """
@@ -554,7 +554,7 @@ def uncommission(session: Session, pack: One) -> Answer:
 @click.option("--new-expiry", "new_expiry_s", type=EXPIRY, help="The expiry date of that lot, if it differs.")
 @writing
 def correct_lot(session: Session, pack: One, new_lot: str, new_expiry_s: int | None) -> Answer:
-    """Correct the lot number of a commission, as its maker. Name one of its packs, and all of them are corrected.
+    """Correct the lot number of a commission, as its manufacturer. Name one of its packs, and all are corrected.
 
     This works wherever the packs are. Recalled packs stay recalled. For goods without serial numbers, name the lot:
     that means its newest commission.
@@ -647,7 +647,7 @@ def quarantine(
 ) -> Answer:
     """Put packs into quarantine.
 
-    Their maker or a regulator has 24 hours to decide about them with product resolve.
+    Their manufacturer or a regulator has 24 hours to decide about them with product resolve.
     """
     return _act(session, "quarantine", named_packs(gtin, lot, numbers, quantity) | {"reason": reason})
 
@@ -657,7 +657,7 @@ def quarantine(
 @click.option("--finding", type=click.Choice(get_args(Finding)), required=True, help="The decision.")
 @writing
 def resolve(session: Session, quarantine_id: str, finding: str) -> Answer:
-    """Decide about packs in quarantine, as their maker or a regulator."""
+    """Decide about packs in quarantine, as their manufacturer or a regulator."""
     return _act(
         session, "resolve", {"quarantine": find_id(session, IdKind.QUARANTINE, quarantine_id), "finding": finding}
     )
@@ -672,7 +672,7 @@ def resolve(session: Session, quarantine_id: str, finding: str) -> Answer:
 )
 @writing
 def recall(session: Session, gtin: str, lot: str, numbers: list[str], level: int) -> Answer:
-    """Recall a lot, or only the packs that you name, as its maker or a regulator.
+    """Recall a lot, or only the packs that you name, as its manufacturer or a regulator.
 
     From then on nobody can dispense them. Members that have some report it: see product lot.
     """

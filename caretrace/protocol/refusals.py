@@ -163,11 +163,13 @@ PRODUCTS: dict[str, Refusal] = {
         "refused",
     ),
     "product.expired": Refusal("the lot has expired", "put the units aside and destroy them", "refused"),
-    "product.recalled": Refusal("the unit is recalled", "put it aside, and follow the maker's instructions", "refused"),
+    "product.recalled": Refusal(
+        "the unit is recalled", "put it aside, and follow the manufacturer's instructions", "refused"
+    ),
     "product.already_recalled": Refusal("the units are already recalled", "no action is needed"),
     "product.quarantined": Refusal(
         "the unit is in quarantine",
-        "put it aside until the maker has decided: caretrace product cases",
+        "put it aside until the manufacturer has decided: caretrace product cases",
         "refused",
     ),
     "product.already_dispensed": Refusal(
@@ -202,13 +204,13 @@ PRODUCTS: dict[str, Refusal] = {
         {"count": "it has {count} units"},
     ),
     "product.not_authority": Refusal(
-        "only the maker of the lot or a regulator can do this",
-        "tell the maker: caretrace product lot",
+        "only the manufacturer of the lot or a regulator can do this",
+        "tell the manufacturer: caretrace product lot",
         "refused",
     ),
     "product.only_back": Refusal(
-        "recalled, expired and quarantined packs may only go back to their maker or to a regulator",
-        "ship them to their maker, or destroy them: caretrace product decommission --how destroyed",
+        "recalled, expired and quarantined packs may only go back to their manufacturer or to a regulator",
+        "ship them to their manufacturer, or destroy them: caretrace product decommission --how destroyed",
         "refused",
         {"lot": "lot {lot} of {maker}"},
     ),
@@ -222,11 +224,11 @@ PRODUCTS: dict[str, Refusal] = {
         facts={"days": "it can be reported for {days} days"},
     ),
     "product.not_own_lot": Refusal(
-        "only the maker of the lot can do this", "tell the maker: caretrace product lot", "refused"
+        "only the manufacturer of the lot can do this", "tell the manufacturer: caretrace product lot", "refused"
     ),
     "product.same_lot": Refusal("the two lots are the same", "name another lot"),
     "product.too_many_lots": Refusal(
-        "too many lots would be made from one lot, or by one maker, or one lot from too many",
+        "too many lots would be made from one lot, or by one manufacturer, or one lot from too many",
         "watch the sources for recalls, and recall this lot yourself: caretrace product lot",
         facts={"most": "at most {most}"},
     ),
@@ -250,7 +252,7 @@ PRODUCTS_AT_THE_NODE: dict[str, Refusal] = {
     ),
     "product.wrong_expiry": Refusal(
         "the pack shows another expiry date than its lot has",
-        "read the pack again; if it really shows this date, put it aside and tell the maker",
+        "read the pack again; if it really shows this date, put it aside and tell the manufacturer",
         "refused",
     ),
     "product.later_version": Refusal(
@@ -264,7 +266,7 @@ PRODUCTS_AT_THE_NODE: dict[str, Refusal] = {
     ),
     "product.not_recalled": Refusal(
         "these goods are not recalled",
-        "ask their maker to recall them: caretrace product recall",
+        "ask their manufacturer to recall them: caretrace product recall",
         "refused",
     ),
     "product.no_consent": Refusal(

@@ -188,8 +188,8 @@ def lots_in(quantities: Iterable[Quantity]) -> list[Mapping[str, str]]:
 
 def count_of(quantity: Quantity) -> int | None:
     """Return a quantity as a number of packs; None if it is missing, or a measure such as a weight."""
-    is_counted = quantity.uom in (None, "C62", "EA", "H87")  # One, each, and piece.
-    return int(quantity.quantity) if is_counted and quantity.quantity and quantity.quantity % 1 == 0 else None
+    is_counted, number = quantity.uom in (None, "C62", "EA", "H87"), quantity.quantity  # One, each, and piece.
+    return int(min(number, 1 << 40)) if is_counted and number and number % 1 == 0 else None
 
 
 def quantities_of(event: AnyEvent) -> list[Quantity]:

@@ -189,11 +189,14 @@ class Acts:
             made = await self._then_aside(made, Named(found.packs, []), said.reason) if made else made
             counts = self._new_counts(event.quantity_list, found.packs)
             return await self._then(made, partial(self._make_counted, event, counts, ilmd)) if counts else made
-        if step != "void_shipping" and (is_ending(event, said) or step in GIVING or said.reason):
+        is_changed = step != "void_shipping" and (is_ending(event, said) or step in GIVING or said.reason)
+        if is_changed:
             self._refuse_lots(event.quantity_list, "epcList")
         if event.quantity_list and step in RECEIVING:
             await self._origin.wait_until_announced([], found.containers)
-        counts, done = self._quantities.of(event.quantity_list, found.containers), cast(list[Done] | None, [])
+        is_act = is_changed or step in SHIPPING | RECEIVING | {"void_shipping"}
+        counts = self._quantities.of(event.quantity_list if is_act else (), found.containers)
+        done: list[Done] | None = []
         if found.packs or found.containers:
             done = await self._act(event, found, said, step, fields)
         done = recalled + done if done else recalled or done
@@ -237,8 +240,6 @@ class Acts:
         """Carry out an event about packs without serial numbers."""
         said, step, quantities = condition_of(event), step_of(event), self._quantities
         is_ended = step != "void_shipping" and is_ending(event, said)
-        if step not in SHIPPING | RECEIVING | GIVING | {"void_shipping"} and not is_ended and said.reason is None:
-            return []
         if quantities.is_partners(event, counts):
             raise UnprovenError("partner")
         if step in GIVING:

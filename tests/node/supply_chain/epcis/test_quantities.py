@@ -9,6 +9,7 @@ import pytest
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.product import lot_id
+from node.supply_chain.epcis.store import read_query
 from tests.support.captures import CASE, SOUTH, Partners, made, packed
 from tests.support.partners import object_event
 from tests.support.served import until
@@ -67,6 +68,9 @@ def test_a_lot_is_made_packed_shipped_received_in_parts_given_out_and_recalled(p
     async def story() -> None:
         assert await outcomes(partners, "north", *norths) == ["captured"] * 3
         assert await outcomes(partners, "north", *norths) == ["known"] * 3
+        query = read_query([("MATCH_epcClass", screws(1)[0]["epcClass"]), ("EQ_bizStep", "shipping")])
+        (found,) = partners.captures["north"].store.select(query.condition, query.values, query.order, query.per_page)
+        assert (found.content["quantityList"], len(found.transactions)) == (screws(13), 2)
         assert stock(partners, "north") == 7, "13 in all: the case has 8 of them"
         await partners.captured("south", event("receiving", 10, epcList=[CASE]))
         assert stock(partners, "south") == 10
@@ -86,7 +90,8 @@ def test_a_lot_is_made_packed_shipped_received_in_parts_given_out_and_recalled(p
             event("destroying", 2),
         )
         assert stock(partners, "south") == 8
-        assert await outcomes(partners, "south", event("dispensing", 4, **FOR_PIA)) == ["product.not_holder"]
+        too_many = [event("dispensing", count, **FOR_PIA) for count in (4, 1e300)]
+        assert await outcomes(partners, "south", *too_many) == ["product.not_holder"] * 2
         await partners.captured("north", event("holding", None, disposition="recalled"))
         assert await outcomes(partners, "south", event("dispensing", 1, **FOR_PIA)) == ["product.recalled"]
         here = partners.houses["south"].inventory.of_lot(lot_id(GTIN, "S-9")).here
