@@ -32,7 +32,7 @@ class Protocol(msgspec.Struct):
     version: int = 0
 
 
-class NodeStatus(msgspec.Struct):
+class NodeStatus(msgspec.Struct, kw_only=True):
     """The part of a node's status that commands need; ``caretrace status`` shows more."""
 
     member: str
