@@ -69,6 +69,7 @@ def test_a_patients_week(network: RunningNetwork, tmp_path: Path) -> None:
     days = see_the_commands_and_the_export(network, tmp_path / "export")
 
     with browsing() as phone, staff_pages(network, "north") as desk:
+        desk.see("[data-task]", NURSE)
         for browser in (phone, desk):
             browser.set_clock(ahead_s * 1000)
             browser.command("Emulation.setTimezoneOverride", timezoneId=ZONE)
@@ -181,8 +182,8 @@ def see_the_page(phone: Browser, days: list[str]) -> None:
     phone.press("#all-activity")
     phone.see("[data-page=seen] #checked.passed")
     phone.press("#covered.passed summary")
-    # The privacy officer's two looks are lines too, and their hour is not sealed yet.
-    assert "name no entry that is missing" in phone.see("#covered", "match its seals: 3 of 5")
+    # The privacy officer's two looks and the inbox are lines too, and their hour is not sealed yet.
+    assert "name no entry that is missing" in phone.see("#covered", "match its seals: 3 of 6")
     phone.see("main", "looked you up for the hospital's administration")
     assert [name for name in texts(phone, "[data-came] strong") if name in PEOPLE] == PEOPLE
     assert [day for each in texts(phone, "main h2") for day in days if each.endswith(day)] == days
@@ -207,7 +208,7 @@ def printed(phone: Browser) -> str:
 def see_the_printout(phone: Browser) -> None:
     paper = printed(phone)
 
-    shown = (*PEOPLE, SAID, "The list of", "refused", "Excluded somebody", "hospital has declared", "seals: 3 of 5")
+    shown = (*PEOPLE, SAID, "The list of", "refused", "Excluded somebody", "hospital has declared", "seals: 3 of 6")
     times = ("11:50 PM", "12:10 AM", "12:20 AM", "Lab results")
     assert [each for each in (*shown, *times) if each not in paper] == [], paper
     assert "Print the list" not in paper
