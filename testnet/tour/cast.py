@@ -14,7 +14,8 @@ from caretrace.keys.keyfile import KeyFile, load_key_file
 from testnet.cluster import READY_TIMEOUT_S, Cluster, ClusterError, NodePlace, Stage, start_node, wait_for, why_not_up
 from testnet.people import PHYSICIAN_NAME, did_of, wallet_of
 
-_STATUS_S = 5.0
+_TIMEOUT_S = 30.0
+_OTHERS_S = 5.0
 _LOOK_S = 0.05
 
 
@@ -48,9 +49,9 @@ class Cast:
         """Return a node by its position. In a small network, several positions have the same node."""
         return self.cluster.places[position % len(self.cluster.places)]
 
-    def node(self, place: NodePlace) -> Node:
+    def node(self, place: NodePlace, timeout_s: float = _TIMEOUT_S) -> Node:
         """Return the operator's connection to a node."""
-        return Node(place.name, place.socket, _STATUS_S)
+        return Node(place.name, place.socket, timeout_s)
 
     def did(self, person: Character) -> str:
         """Return a person's DID."""
@@ -88,8 +89,8 @@ class Cast:
         """
         newest = 0
         for other in self.cluster.places:
-            with suppress(UnreachableError):  # Somebody has stopped it.
-                newest = max(newest, self.node(other).get("/v1/status", Status).height)
+            with suppress(UnreachableError):  # Somebody has stopped or frozen it.
+                newest = max(newest, self.node(other, _OTHERS_S).get("/v1/status", Status).height)
         deadline = time.monotonic() + READY_TIMEOUT_S
         while (height := self.node(place).get("/v1/status", Status).height) < newest:
             if time.monotonic() > deadline:

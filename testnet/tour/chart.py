@@ -38,7 +38,7 @@ _CREATININE = _Analyte("2160-0", "Creatinine", "mg/dL", 0.5, 1.1)
 _CRP = _Analyte("1988-5", "C-reactive protein", "mg/L", 0, 5)
 _GLUCOSE = _Analyte("2345-7", "Glucose", "mg/dL", 70, 140)
 _HAEMOGLOBIN = _Analyte("718-7", "Haemoglobin", "g/dL", 12, 16)
-_HBA1C = _Analyte("4548-4", "HbA1c", "%", 4, 5.6)
+_LDL = _Analyte("13457-7", "LDL cholesterol", "mg/dL", 0, 100)
 _LEUKOCYTES = _Analyte("6690-2", "Leukocytes", "10*3/uL", 4, 11)
 _POTASSIUM = _Analyte("2823-3", "Potassium", "mmol/L", 3.5, 5.1)
 # One value for each morning of the stay.
@@ -60,7 +60,7 @@ def moment(today: date, days_ago: int, hour: int, minute: int = 0) -> str:
 def stay(today: date) -> Resource:
     """Return a Bundle of the hospital at which the patient has spent five days."""
     admitted, discharged = moment(today, ADMITTED, 7), moment(today, DISCHARGED, 11)
-    letter = {"contentType": "text/plain", "title": "Discharge letter", "data": b64encode(_LETTER.encode()).decode()}
+    letter = {"contentType": "text/plain", "data": b64encode(_LETTER.encode()).decode()}
     return _bundle(
         "stay",
         _encounter("IMP", "Pneumonia, ward 3", admitted, discharged),
@@ -88,12 +88,12 @@ def stay(today: date) -> Resource:
 
 def clinic(today: date) -> Resource:
     """Return a Bundle of the hospital whose diabetes clinic the patient visits."""
-    visits = {700: 9.1, 200: 7.5, 110: 7.3, 21: 7.2}
+    visits = {700: 138, 200: 151, 110: 158, 21: 112}  # Days ago, and the result.
     operated = moment(today, 420, 9)
     return _bundle(
         "clinic",
         *(_encounter("AMB", "Diabetes clinic", moment(today, ago, 9), moment(today, ago, 10)) for ago in visits),
-        *(_measured(_HBA1C, moment(today, ago, 9), value) for ago, value in visits.items() if ago < 365),
+        *(_measured(_LDL, moment(today, ago, 9), value) for ago, value in visits.items()),
         _encounter("IMP", "Hip replacement", operated, moment(today, 414, 11)),
         _resource("Procedure", status="completed", code={"text": "Hip replacement, left"}, performedDateTime=operated),
         {"resourceType": "Device", "status": "active", "type": {"text": "Hip prosthesis, left"}, "patient": _SUBJECT},

@@ -168,7 +168,7 @@ class _DoorRequest(_FileRequest):
         self._send(200, "application/json", msgspec.json.encode(content), {})
 
     def _send_first_page(self) -> None:
-        """Send the node's page with three changes: it signs for the node's URL, may be framed, and has a spotlight."""
+        """Send the node's page, changed so that it works behind this door and in the tour's frame."""
         try:
             with self.server.exchange("GET", "/", None, {}, _TIMEOUT_S) as (_, response):
                 page, policy = response.read(), response.getheader("Content-Security-Policy", "")
@@ -176,8 +176,13 @@ class _DoorRequest(_FileRequest):
             words = f"{self.server.place.name} does not answer. Start it in the tour, and reload this page."
             self._send(502, "text/plain", words.encode(), {})
             return
-        page = page.replace(b"<html ", f'<html data-node="http://{self.server.place.http}" '.encode(), 1)
-        page = page.replace(b"</head>", f'<script type="module" src="{_WEB}/spotlight.js"></script></head>'.encode(), 1)
+        changes = {
+            "<html ": f'<html data-node="http://{self.server.place.http}" ',  # Requests are signed for this URL.
+            'rel="manifest"': 'rel="manifest" crossorigin="use-credentials"',
+            "</head>": f'<script type="module" src="{_WEB}/spotlight.js"></script></head>',
+        }
+        for before, after in changes.items():
+            page = page.replace(before.encode(), after.encode(), 1)
         headers = {"Content-Security-Policy": policy.replace("frame-ancestors 'none'", self.server.framing)}
         self._send(200, "text/html; charset=utf-8", page, headers)
 

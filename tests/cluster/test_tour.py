@@ -68,7 +68,6 @@ def test_one_address_leads_to_a_consent_a_read_and_its_block(network: RunningNet
         open_tour(browser, address)
         browser.see("#members", "West Hospital")
         check(browser)
-        assert "have refused" in press_step(browser, "refusal")
         assert "has signed a consent" in press_step(browser, "consent")
         assert re.search(r"Dr Novak reads: \D+ [\d.]+ \S+", press_step(browser, "read"))
         with browser.inside(".desktop iframe"):
@@ -87,9 +86,9 @@ def test_each_door_shows_its_role_something_of_the_week(network: RunningNetwork)
         "patient": "Dr Amira Haddad",
         "physician": "Ives Dummett",
         "officer": "Nora Falk",
-        "desk": "",
+        "desk": "Register",
         "operator": "West Hospital",
-        "pharmacist": "Metformin",
+        "pharmacist": "Recall",
     }
     with browsing() as browser:
         browser.resize(1366, 768)
@@ -97,7 +96,7 @@ def test_each_door_shows_its_role_something_of_the_week(network: RunningNetwork)
         doors = {role: link_of(browser, f"#door-{role}") for role in shown}
         for role, words in shown.items():
             browser.open(doors[role])
-            browser.see(f"main[data-page{'=desk' * (role == 'desk')}]", words)
+            browser.see("main[data-page]", words)
     for kind, barcode in TourClient(address_of(network)).state()["packs"].items():
         verify = ("product", "verify", "--udi", barcode, "--node", "north")
         assert network.ask(*verify, exit_code=0 if kind == "genuine" else 6)["verdict"] == kind

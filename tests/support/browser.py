@@ -42,6 +42,7 @@ class Browser:
         arguments = ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", f"--lang={language}"]
         # Without the cache, a page that is left has ended, as if it were closed.
         arguments.append(f"--disable-features={_UNUSED},BackForwardCache")
+        arguments.append("--disable-lcd-text")  # Letters with coloured edges make pictures larger.
         options = {"args": arguments, "prefs": {"intl.accept_languages": language}}
         wanted = {"browserName": "chrome", "goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "ALL"}}
         self._session = ""
