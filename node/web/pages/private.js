@@ -38,6 +38,7 @@ export async function show(here) {
       ${patient === me.did ? omitted : html`<p>${whose(here, patient)}</p>`}
       ${preview?.not_covered.length ? alarm(words('private.notCovered', { hospitals: names.hospitals(preview.not_covered) })) : omitted}
       ${unnamed.length ? alarm(words('private.unnamed')) : omitted}
+      ${preview?.records.length ? html`<p class="soft">${words('private.noDiagnosis')}</p>` : omitted}
       ${stateful({ consents, asking: '' }, (state, update) =>
     html`<ul class="card topics">${TOPICS.map((topic) => row({ here, records: preview?.records ?? null, state, update }, topic))}</ul>`)}
       ${isOwnHospital ? omitted : html`<p class="soft" id="no-preview">${words('private.previewElsewhere', { hospital })}</p>`}

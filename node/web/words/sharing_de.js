@@ -32,6 +32,7 @@ export default {
   'topic.genetics': 'Genetische Befunde',
   'topicHint.genetics': 'Kein Notfall öffnet sie',
   'private.lead': 'Schalten Sie ein Thema ein, um seine Einträge vor dem Personal aller Krankenhäuser und vor Studien zu verbergen, egal was Sie erlaubt haben. Das gilt auch für künftige Einträge.',
+  'private.noDiagnosis': 'Ein Eintrag unter einem Thema muss keine Diagnose sein. Auch Routinetests und Fragen zählen dazu.',
   'private.back': 'Alle Ihre Freigaben und Sperren',
   'private.noRecords': 'Keine Einträge gefunden',
   'private.on': 'Dieses Thema ist jetzt privat.',

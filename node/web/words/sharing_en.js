@@ -32,6 +32,7 @@ export default {
   'topic.genetics': 'Genetic test results',
   'topicHint.genetics': 'No emergency opens these',
   'private.lead': 'Switch a topic on to hide its records from the staff of all hospitals and from studies, whatever you have allowed. It also covers future records.',
+  'private.noDiagnosis': 'A record under a topic need not be a diagnosis. Routine tests and questions count too.',
   'private.back': 'All your permissions and exclusions',
   'private.noRecords': 'No records found',
   'private.on': 'This topic is private now.',

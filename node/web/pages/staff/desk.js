@@ -32,6 +32,8 @@ const lostSteps = () => html`<ol class="steps tight">
 /** The person at the desk, and the step that the clerk is at. */
 class Desk {
   place = h('div', { id: 'visitor' });
+  /** @type {Visitor | null} An answer about anybody else comes too late: the clerk has gone on. */
+  #visitor = null;
   #step = h('div', { class: 'stack step' });
 
   /** @param {any} here */
@@ -54,6 +56,7 @@ class Desk {
   }
 
   close() {
+    this.#visitor = null;
     this.memory.reset();
     put(this.place, html`<ol class="none steps tight">${['find', 'scan', 'confirm'].map((step) => html`<li>${words(`desk.step.${step}`)}</li>`)}</ol>`);
   }
@@ -69,6 +72,7 @@ class Desk {
       say('');
       document.getElementById('find-person')?.querySelector('input')?.focus();
     };
+    this.#visitor = visitor;
     this.memory.elements.chosen.value = person.number;
     put(this.place, html`<section class="card stack">
       <div class="visitor no-print"><h2>${nameOf(person)}</h2>${statusOf(file)}
@@ -78,15 +82,27 @@ class Desk {
   }
 
   /**
+   * Show what has changed about a person, if they are still at the desk.
+   * @param {Visitor} before
+   * @param {Visitor['person']} person
+   */
+  async #refresh(before, person) {
+    const after = await withFile(this.here, person);
+    if (before === this.#visitor) this.open(after);
+    return after;
+  }
+
+  /**
    * Show another step. The focus goes to its heading, not to a button: scanners may send a code twice, with Enter.
    * @param {Visitor} visitor
    * @param {string} title
    * @param {unknown} content
    */
-  #go(visitor, title, content) {
+  #go(visitor, title, content, back = 'app.back') {
+    if (visitor !== this.#visitor) return;
     say('');
     put(this.#step, html`<h3 class="no-print" tabindex="-1">${words(title)}</h3>`, content,
-      html`<div class="row"><button class="plain" id="step-back" @click=${() => this.#scan(visitor)}>${words('app.back')}</button></div>`);
+      html`<div class="row"><button class="plain" id="step-back" @click=${() => this.#scan(visitor)}>${words(back)}</button></div>`);
     this.#step.querySelector('h3').focus();
   }
 
@@ -103,7 +119,7 @@ class Desk {
       await this.#check(visitor, field.value);
     });
     const correct = () => this.#go(visitor, 'desk.correct', nameForm(here, person, { name: person.patient ? '' : person.name ?? '' }, async (stored) => {
-      this.open(await withFile(here, stored));
+      await this.#refresh(visitor, stored);
       say(words('desk.saved'));
     }));
     const addChild = () => this.#go(visitor, 'family.add', familySteps(here, person));
@@ -131,21 +147,21 @@ class Desk {
    */
   async #check(visitor, scanned) {
     const code = await readScan(this.here, visitor, scanned);
+    if (visitor !== this.#visitor) return;
     this.#go(visitor, 'desk.check', checkCard(this.here, visitor, code, async (person) => {
-      const after = await withFile(this.here, person);
-      this.open(after);
-      this.#go(after, `desk.done.${code.task}`, html`<p id="registered">${words(`desk.after.${code.task}`, { name: nameOf(person) })}</p>`);
-      this.#step.querySelector('#step-back').textContent = words('desk.more');
+      const after = await this.#refresh(visitor, person);
+      const result = words(`desk.after.${code.task}`, { name: nameOf(person) });
+      if (after === this.#visitor) this.#go(after, `desk.done.${code.task}`, html`<p id="registered">${result}</p>`, 'desk.more');
+      else say(result);
     }));
     this.memory.elements.scanned.value = scanned;
   }
 
   /** @param {Visitor} visitor */
-  async #letter({ person }) {
+  async #letter(visitor) {
+    const { person } = visitor;
     const patient = person.patient ?? (await post(this.here.me, FILES, { numbers: [person.number] })).patient;
-    const visitor = await withFile(this.here, { ...person, patient });
-    const content = visitor.file?.unclaimed && await letter(this.here, visitor.person, visitor.file);
-    this.open(visitor);
-    if (content) this.#go(visitor, 'letter.title', content);
+    const after = await this.#refresh(visitor, { ...person, patient });
+    if (after.file?.unclaimed) this.#go(after, 'letter.title', await letter(this.here, after.person, after.file));
   }
 }
