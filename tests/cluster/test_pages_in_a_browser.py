@@ -119,6 +119,9 @@ def test_a_patient_sees_an_emergency_lets_the_physician_in_and_takes_it_back(
         read(ward, "laboratory", "Glucose")
         see_the_emergency(phone)
         let_the_physician_in(phone)
+        # The page keeps what the emergency has opened. After a reload, it reads by the consent.
+        ward.open("about:blank")
+        ward.open(pages["south"])
         find_the_patient(ward)
         read(ward, "condition", "Type 2 diabetes")
         take_it_back(phone)
@@ -339,7 +342,7 @@ def break_the_glass(ward: Browser) -> None:
 
 
 def read(ward: Browser, kind: str, title: str) -> None:
-    ward.see("#chart")
+    ward.see("#chart[aria-busy=false]")
     # After an emergency, the summary is in front of the lists.
     ward.run("document.querySelector('[data-view=records]')?.click()")
     ward.press(f"[data-kind={kind}] .show")
