@@ -52,7 +52,7 @@ from caretrace.protocol.invite import (
     sign_invite,
 )
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
-from caretrace.protocol.versions import RELEASED
+from caretrace.protocol.versions import FOUNDING
 from cli.command import Answer, Noun, Verb, read_input
 from cli.home import (
     RETENTION_UNSET,
@@ -222,7 +222,7 @@ def draft_genesis(
     *,
     engine: EngineName = "pbft",
     allow_fewer: bool = False,
-    version: int = RELEASED,
+    version: int = FOUNDING,
 ) -> Draft:
     """Create the genesis body that the founders sign.
 

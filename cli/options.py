@@ -16,7 +16,7 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Wallet
 from caretrace.keys.did import encode_did
 from caretrace.protocol.block import EngineName
-from caretrace.protocol.versions import NEWEST, RELEASED
+from caretrace.protocol.versions import FOUNDING, NEWEST
 from cli.command import Answer, Terminal
 from cli.passphrases import Passphrases
 from cli.session import CommandLocator
@@ -88,9 +88,9 @@ engine = click.option(
 protocol = click.option(
     "--protocol",
     type=click.IntRange(0, NEWEST),
-    default=RELEASED,
+    default=FOUNDING,
     show_default=True,
-    help="Protocol version of a new network. Choose an older one if a member runs an older release.",
+    help="Protocol version of a new network. Choose 4 if nobody uses a program older than 0.6.0.",
 )
 allow_fewer = click.option(
     "--allow-fewer-than-four", "allow_fewer", is_flag=True, help="Accept so few validators that none may be dishonest."

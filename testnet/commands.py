@@ -27,7 +27,7 @@ from caretrace.client.locator import TESTNET_FILE
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.block import EngineName
-from caretrace.protocol.versions import RELEASED
+from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.command import Answer, Noun
 from cli.founding import draft_genesis, sign_draft, usual_parameters, with_few
 from cli.home import NewHome, create_home, home_option
@@ -101,7 +101,7 @@ def open_network(
     *,
     is_relayed: bool = False,
     allow_fewer: bool = False,
-    protocol: int = RELEASED,
+    protocol: int = FOUNDING,
     has_gateways: bool = False,
 ) -> Cluster:
     """Create a network in a folder, or use the existing one, and start all nodes that do not run.
@@ -169,7 +169,7 @@ def _found(
     engine: EngineName = "pbft",
     is_relayed: bool = False,
     allow_fewer: bool = False,
-    protocol: int = RELEASED,
+    protocol: int = FOUNDING,
     has_gateways: bool = False,
 ) -> Cluster:
     """Create homes, organisation keys (outside the homes), and a genesis file that every founder has signed."""

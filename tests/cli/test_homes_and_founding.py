@@ -6,7 +6,7 @@ import pytest
 
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import load_file
-from caretrace.protocol.versions import RELEASED
+from caretrace.protocol.versions import FOUNDING
 from node.config import Home, load_config
 from tests.support.full_disk import files_no_larger_than
 from tests.support.program import answer_of, caretrace
@@ -175,7 +175,7 @@ def test_a_network_begins_with_the_newest_released_protocol_unless_its_founders_
     usual = answer_of(caretrace("found", *cards, "--json", folder=tmp_path), 0)
     older = answer_of(caretrace("found", *cards, "--protocol", "0", "--out", "old.json", "--json", folder=tmp_path), 0)
 
-    assert (usual["protocol"], older["protocol"]) == (RELEASED, 0)
+    assert (usual["protocol"], older["protocol"]) == (FOUNDING, 0)
 
 
 def test_too_few_or_twice_the_same_found_no_network(tmp_path: Path) -> None:

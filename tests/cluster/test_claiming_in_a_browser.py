@@ -15,7 +15,7 @@ from tests.support.running_network import RunningNetwork, running_network, until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-SETTINGS = {"CARETRACE_DRAFT_PROTOCOL": "1", "CARETRACE_REGISTER_WITHOUT_KEY": "true"}
+SETTINGS = {"CARETRACE_REGISTER_WITHOUT_KEY": "true"}
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,6 @@ import pytest
 from tests.cluster.test_guides import FOLDER, read, reader_of
 from tests.support.running_network import running_network
 from tests.support.source_tree import ROOT
-from tests.support.studies import DRAFTS
 from tests.support.typed_pages import commands_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -16,9 +15,7 @@ PARTS = commands_of(FOLDER / "researcher.md")
 @pytest.fixture(scope="module")
 def reader(tmp_path_factory):
     # A short name for the folder: the path of a Unix socket has 107 bytes.
-    with running_network(
-        tmp_path_factory.mktemp("g") / "caretrace-testnet", "--protocol", "4", environment=DRAFTS
-    ) as network:
+    with running_network(tmp_path_factory.mktemp("g") / "caretrace-testnet", "--protocol", "4") as network:
         reader = reader_of(network, "researcher.md")
         read(reader, commands_of(FOLDER / "README.md")["The cast"])
         yield reader

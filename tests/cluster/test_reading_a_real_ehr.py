@@ -52,11 +52,10 @@ class Hospital(NamedTuple):
 def north(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Hospital]:
     """The steps of docs/operating/source.md."""
     folder, mllp_port = tmp_path_factory.mktemp("e"), free_port()
-    draft = {"environment": {"CARETRACE_DRAFT_PROTOCOL": "1"}, "is_one_story": True}
     with (
         real_ehr(folder, free_port()) as ehr,
         mock_ehr() as login,
-        running_network(folder / "net", "--gateway", "--protocol", "4", **draft) as network,
+        running_network(folder / "net", "--gateway", "--protocol", "4", is_one_story=True) as network,
     ):
         login.upstream, login.keys = (
             ehr.base,

@@ -8,7 +8,7 @@ from tests.support.browser import browsing
 from tests.support.cohorts import rule
 from tests.support.crowd import crowd
 from tests.support.running_network import running_network
-from tests.support.studies import DRAFTS, NAMED_RECORD, appoint_board, approved_on
+from tests.support.studies import NAMED_RECORD, appoint_board, approved_on
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 @pytest.fixture(scope="module")
 def network(tmp_path_factory):
     folder = tmp_path_factory.mktemp("r") / "net"
-    with running_network(folder, "--protocol", "4", environment=DRAFTS, is_one_story=True) as running:
+    with running_network(folder, "--protocol", "4", is_one_story=True) as running:
         register(running, "hedda", "north")
         running.ask("record", "import", str(NAMED_RECORD), "--patient", "hedda", "--node", "north")
         crowd(running, "north", 5, rule())

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.past_release import VERSION_3, past_release
 from tests.support.running_network import installed_program, running_network
-from tests.support.studies import DRAFTS, IDENTIFIERS, NAMED_RECORD, appoint_board, approved_on
+from tests.support.studies import IDENTIFIERS, NAMED_RECORD, appoint_board, approved_on
 from tests.support.upgrades import move_to
 from tests.support.workload import Workload
 
@@ -53,7 +53,7 @@ def test_a_study_gets_no_names_unless_its_command_its_node_and_the_custodian_are
 @pytest.fixture(scope="module")
 def upgraded(tmp_path_factory):
     """New nodes that have voted for version 4."""
-    with running_network(tmp_path_factory.mktemp("s") / "net", environment=DRAFTS, is_one_story=True) as new:
+    with running_network(tmp_path_factory.mktemp("s") / "net", is_one_story=True) as new:
         appoint_board(new)
         with Workload(new, seed=41, clients=1, pause_s=3.0):
             move_to(new, 4, "north", "south", "east")

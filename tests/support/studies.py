@@ -152,9 +152,6 @@ class Studies:
 # --- On real nodes ----------------------------------------------------------------------------------------------------
 
 
-DRAFTS = {"CARETRACE_DRAFT_PROTOCOL": "1"}
-
-
 def appoint_board(network: RunningNetwork) -> None:
     """Enrol ren and the board at south, and have the members appoint the board."""
     for name, role in (("ren", "researcher"), ("board", "ethics-board")):
