@@ -60,7 +60,7 @@ from cli.times import END
 from cli.writing import write, write_call
 
 if TYPE_CHECKING:
-    from node.fhir.consent import Stated
+    from node.fhir.consent import StatedConsent
     from node.fhir.elements import FhirError
 
 # --- Grants and exclusions --------------------------------------------------------------------------------------------
@@ -598,7 +598,7 @@ def _hint(error: "FhirError") -> str | None:
 
 def _read_document(
     session: Session, file: Path, references: Sequence[str], purposes: Sequence[str], *, rules_only: bool
-) -> "Stated":
+) -> "StatedConsent":
     """Read a FHIR Consent from a file; ``purposes`` apply to permissions without a purpose.
 
     Raises:

@@ -482,7 +482,7 @@ class WantedFile(NamedTuple):
     custodian: str
 
 
-class _Read(msgspec.Struct):
+class _Permit(msgspec.Struct):
     record: str
     access: str
     sealed_key: Hex
@@ -491,19 +491,19 @@ class _Read(msgspec.Struct):
     content: bytes | None
 
 
-class _Refused(msgspec.Struct):
+class _RefusedRecord(msgspec.Struct):
     record: str
     code: str
     message: str
 
 
-class _Checked(msgspec.Struct):
-    refused: list[_Refused]
+class _AccessCheck(msgspec.Struct):
+    refused: list[_RefusedRecord]
 
 
 class _Reads(msgspec.Struct):
-    reads: list[_Read]
-    refused: list[_Refused]
+    reads: list[_Permit]
+    refused: list[_RefusedRecord]
 
 
 class ManyReads:
@@ -541,7 +541,7 @@ class ManyReads:
         records, reader = [each.record for each in batch], encode_did(self._key.did)
         question = {"requester": reader, "records": records, "purpose": self._purpose, "case": self._case or ""}
         try:
-            checked = self._session.node.post("/v1/consents/check", question, _Checked)
+            checked = self._session.node.post("/v1/consents/check", question, _AccessCheck)
         except CareTraceError as error:
             # A node of an older release does not know this question. The ledger then decides about all records.
             return {} if error.code == "request.invalid" else dict.fromkeys(records, _missing(error))
@@ -571,7 +571,7 @@ class ManyReads:
         except CareTraceError as error:
             return {} if error.code in _BY_ITSELF else {each.record: _missing(error) for each in batch}
 
-        def open_one(read: _Read) -> Json:
+        def open_one(read: _Permit) -> Json:
             permit = permits.get(read.access)
             if permit is None or permit.access not in served or IdKind.RECORD.id(permit.record) != read.record:
                 raise CareTraceError(
@@ -618,7 +618,7 @@ class ManyReads:
             raise
         return await_commit(session, transaction, started), answer
 
-    def _open(self, read: _Read, permit: AccessPermitted, sealing_secret: bytes) -> Json:
+    def _open(self, read: _Permit, permit: AccessPermitted, sealing_secret: bytes) -> Json:
         from caretrace.keys.encryption import commitment_key
 
         session, out = self._session, self._folder / read.record

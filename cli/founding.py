@@ -330,7 +330,7 @@ def _save_draft(draft: Draft, path: Path) -> Path:
 _USUAL_DRAFT = Path("genesis.draft.json")
 
 
-class _Found(Noun):
+class _FoundCommand(Noun):
     """``found CARD...`` writes the draft; ``found sign`` signs it."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -339,7 +339,7 @@ class _Found(Noun):
         return super().parse_args(ctx, args)
 
 
-@click.group(cls=_Found)
+@click.group(cls=_FoundCommand)
 def found() -> None:
     """Found a network from its members' cards; each founder signs."""
 

@@ -343,7 +343,7 @@ def load_genesis(home: Home) -> Genesis:
         raise CareTraceError(error.code, f"{home.genesis_file}: {error}", hint=hint) from None
 
 
-class _Appointed(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class _Appointment(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     schema: Literal["caretrace.appointed/1"]
     node: _Key
     service: _Key
@@ -357,7 +357,7 @@ def load_appointed(home: Home) -> dict[str, bytes] | None:
         CareTraceError: the file is damaged.
     """
     try:
-        appointed = msgspec.json.decode(home.appointed_file.read_bytes(), type=_Appointed)
+        appointed = msgspec.json.decode(home.appointed_file.read_bytes(), type=_Appointment)
     except FileNotFoundError:
         return None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -383,7 +383,7 @@ def appoint(home: Home, fresh: KeyFile) -> None:
 def note_appointed(home: Home, public: Mapping[str, bytes]) -> dict[str, str]:
     """Note the keys with which the node may start from now on; returns them in hexadecimal digits."""
     keys = {name: key.hex() for name, key in public.items()}
-    noted = _Appointed("caretrace.appointed/1", **keys)
+    noted = _Appointment("caretrace.appointed/1", **keys)
     with as_owner(home.path):
         write_private(home.appointed_file, msgspec.json.encode(noted) + b"\n", replace=True)
     return keys

@@ -49,7 +49,7 @@ def _proved_by(session: Session, text: str) -> str:
 # --- From DIDs to names -----------------------------------------------------------------------------------------------
 
 
-class _Named(msgspec.Struct):
+class _DisplayName(msgspec.Struct):
     name: str | None = None
 
 
@@ -67,7 +67,7 @@ def with_names(session: Session, people: Iterable[str]) -> Wallet:
             continue
         try:
             with session.view.lifted():  # The command may see the lines or consents that name these people.
-                name = session.node.get(f"/v1/people/{quote(did)}", _Named).name
+                name = session.node.get(f"/v1/people/{quote(did)}", _DisplayName).name
         except CareTraceError as error:
             if error.exit_code not in (Exit.REFUSED, Exit.NOT_FOUND):
                 raise

@@ -90,7 +90,7 @@ class One(NamedTuple):
         return "/verify" + "".join(f"/{name}/{quote(value, safe='')}" for name, value in steps.items() if value)
 
 
-class Guessed(One):
+class GuessedPack(One):
     """A pack whose letters or signs the node had to guess, because the scanner changed them."""
 
     __slots__ = ()
@@ -132,7 +132,7 @@ def one_device(function: Function, *, needs_serial: bool = False) -> Function:
             def read(session: Session) -> One:
                 named = _read_barcode(session, udi)
                 pack = _checked_pack(named.gtin, named.serial, named.lot, named.expiry, needs_serial=needs_serial)
-                return pack if named.fault in ("", "scan.separators") else Guessed(*pack)
+                return pack if named.fault in ("", "scan.separators") else GuessedPack(*pack)
 
             return function(*positional, pack=AtNode(read), **values)
         pack = _checked_pack(gtin, serial, lot, expiry, needs_serial=needs_serial)

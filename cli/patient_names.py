@@ -31,7 +31,7 @@ _NAMES = "/v1/patient-names"
 _DAY = click.DateTime(["%Y-%m-%d", "%d.%m.%Y"])
 
 
-class _Found(msgspec.Struct):
+class _Matches(msgspec.Struct):
     patients: list[dict[str, Any]]
     unanswered: list[str] = []
 
@@ -99,7 +99,7 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
     text = " ".join(words)
     is_number = "|" in text or any(each.isdigit() for each in text)
     search = {"number": text if is_number else "", "name": text if born or not is_number else "", "birth_date": born}
-    found = session.node.post(f"{_NAMES}/find", search | {"by": user_name(), "everywhere": everywhere}, _Found)
+    found = session.node.post(f"{_NAMES}/find", search | {"by": user_name(), "everywhere": everywhere}, _Matches)
     columns = {"NAME": "name", "BORN": "birth_date", "NUMBER": "number", "DID": "patient", "EXACT": "exact"}
     columns |= {"HOSPITAL": "member"} if everywhere else {}
     rows = [[each[key] for key in columns.values()] for each in found.patients]
@@ -202,7 +202,7 @@ class _Standing(msgspec.Struct):
     ignored: list[str] = []
 
 
-class _Moved(msgspec.Struct, kw_only=True):
+class _NumberMove(msgspec.Struct, kw_only=True):
     patient: str
     numbers: list[str]
     kept_numbers: list[str]
@@ -218,7 +218,7 @@ class _Trace(msgspec.Struct):
     moves: list[dict[str, str]]
 
 
-class Compared(NamedTuple):
+class Comparison(NamedTuple):
     """Notes for the user, whether nobody has confirmed that the file is about this patient, and the stored numbers."""
 
     notes: list[str]
@@ -242,7 +242,7 @@ class FilePatient:
 
 def compare_patient(
     session: Session, patient: str, who: str, bundle: FilePatient, confirm: str | None, *, keep: bool
-) -> Compared:
+) -> Comparison:
     """Check that the file is about the right patient, and store their numbers.
 
     Raises:
@@ -252,14 +252,14 @@ def compare_patient(
         raise CareTraceError("patient.another", f"the file is about {bundle.person}, not about {confirm}")
     if not bundle.numbers:
         note = f"the file gives its patient no number, so it was not compared with {who}: {bundle.person}"
-        return Compared([note], is_unconfirmed=True)
+        return Comparison([note], is_unconfirmed=True)
     is_confirmed = confirm is not None
     numbers = [each for each in bundle.numbers if not is_did(each.partition("|")[2])]
     if not numbers:
         # The ledger knows whose DID it is, so this hospital need not remember that.
         is_confirmed = is_confirmed or f"{URI_SYSTEM}|{patient}" in bundle.numbers
         is_confirmed = is_confirmed or (keep and _confirm_patient(who, bundle, f"it does not have the DID of {who}"))
-        return Compared([], is_unconfirmed=not is_confirmed)
+        return Comparison([], is_unconfirmed=not is_confirmed)
     try:
         if bundle.merged_ids and not is_confirmed:
             # Beside a known number, ids do not count. But a merge must not join two patients unnoticed.
@@ -276,7 +276,7 @@ def compare_patient(
         is_confirmed = _confirm_patient(who, bundle, error.message, may_ask=keep)
         standing = _ask_numbers(session, patient, numbers, is_confirmed=True).standing
     if not keep:
-        return Compared([], is_unconfirmed=standing != "known" and not is_confirmed)
+        return Comparison([], is_unconfirmed=standing != "known" and not is_confirmed)
     notes = []
     if standing != "known":
         notes.append(f"the file is about {bundle.person}; this hospital now knows {who} by that")
@@ -289,7 +289,7 @@ def compare_patient(
     ignored = _ask_numbers(session, patient, numbers, bundle.traits, is_confirmed=is_confirmed, keep=True).ignored
     if ignored and all(each in ignored or each.startswith("|") for each in numbers):
         notes.append(f"no number in the file identifies a patient at this hospital: {printable(', '.join(ignored))}")
-    return Compared(notes, standing != "known" and not is_confirmed, numbers)
+    return Comparison(notes, standing != "known" and not is_confirmed, numbers)
 
 
 def _ask_numbers(
@@ -364,10 +364,10 @@ def move_number(
     wish = {"numbers": numbers, "patient": find_did(session, who), "reason": reason, "by": by or user_name()}
     more = {"only": only, "records": [find_id(session, IdKind.RECORD, each) for each in records], "all": is_all}
     with Progress("moved", "records") as progress:
-        done = session.node.post(_MOVES, wish | more | {"dry_run": dry_run}, _Moved)
+        done = session.node.post(_MOVES, wish | more | {"dry_run": dry_run}, _NumberMove)
         while done.left and not dry_run:
             progress.tell(len(done.moved), len(done.moved) + len(done.left))
-            page = session.node.post(_MOVES, wish | more, _Moved)
+            page = session.node.post(_MOVES, wish | more, _NumberMove)
             done = msgspec.structs.replace(page, numbers=done.numbers, moved=done.moved + page.moved)
     rows = [[each["from"], f"moved to {each['to']}"] for each in done.moved]
     rows += [[each, "would move"] for each in done.left] + [[each, "undecided"] for each in done.undecided]

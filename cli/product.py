@@ -30,7 +30,7 @@ from caretrace.protocol.receipt import ReceiptError
 from cli.command import Answer, Noun
 from cli.layout import facts, table
 from cli.options import FILE, any_case, reading, writing
-from cli.packs import Guessed, One, counted_packs, goods, gtin, label, lot, named_packs, one_device, one_pack, packs
+from cli.packs import GuessedPack, One, counted_packs, goods, gtin, label, lot, named_packs, one_device, one_pack, packs
 from cli.progress import Progress
 from cli.times import END, EXPIRY
 from cli.writing import answer
@@ -232,7 +232,7 @@ def _look_up_pack(session: Session, pack: One, *, in_hand: bool = True) -> tuple
         CareTraceError: the proof is missing, or does not match the answer.
         ReceiptError: the proof is invalid.
     """
-    guessed = "true" if isinstance(pack, Guessed) else None
+    guessed = "true" if isinstance(pack, GuessedPack) else None
     fields = session.node.get(pack.path, Json, exp=pack.expiry, guessed=guessed, in_hand=None if in_hand else "false")
     proof = None if fields.get("proof") is None else bytes.fromhex(part_of(fields, "proof", Hex))
     fields.pop("proof", None)
@@ -254,7 +254,7 @@ def _look_up_pack(session: Session, pack: One, *, in_hand: bool = True) -> tuple
 
 def _look_up_lot(session: Session, pack: One, *, in_hand: bool) -> tuple[Answer, bytes | None]:
     """Do the same for a pack of which only the lot is known. The proof shows manufacturer, expiry and recall."""
-    asked = {"guessed": isinstance(pack, Guessed), "in_hand": in_hand, "exp": pack.expiry}
+    asked = {"guessed": isinstance(pack, GuessedPack), "in_hand": in_hand, "exp": pack.expiry}
     fields = session.node.get("/v1/products/lot-verdict", Json, gtin=pack.gtin, lot=pack.lot, **asked)
     proof = bytes.fromhex(part_of(fields, "proof", Hex))
     del fields["proof"]
@@ -906,7 +906,7 @@ def _statement_text(information: Json, transfers: list[Json]) -> str:
 _ASK_EVERY_S = 0.1
 
 
-class _Started(msgspec.Struct):
+class _CaptureJob(msgspec.Struct):
     capture: str = msgspec.field(name="captureID")
 
 
@@ -936,7 +936,7 @@ def capture(session: Session, file: Path) -> Answer:
     """
     with file.open("rb") as content:
         size_bytes = file.stat().st_size
-        started = session.node.upload("/epcis/capture", content, size_bytes, _Started).capture
+        started = session.node.upload("/epcis/capture", content, size_bytes, _CaptureJob).capture
     if not session.waits:
         return Answer({"capture": started}, started)
     job = _finished(session, started)

@@ -35,7 +35,7 @@ from node.fhir.classification import (
     PEOPLE_AND_PLACES,
     UNREAD,
     Classification,
-    Stated,
+    StatedFacts,
     classify,
     is_about_unread,
 )
@@ -90,7 +90,7 @@ _NEW = "new"
 _NOW = {"same": "was here", "older": "a later version is here", "erased": "erased by the patient", "ask": "question"}
 
 
-class _Filed(msgspec.Struct, kw_only=True):
+class _FilingResult(msgspec.Struct, kw_only=True):
     """The node's answer about one entry. ``POST /v1/records`` explains it."""
 
     answer: str
@@ -105,8 +105,8 @@ class _Filed(msgspec.Struct, kw_only=True):
     guesses: list[str] = []
 
 
-class _Together(msgspec.Struct):
-    records: list[_Filed]
+class _FilingResults(msgspec.Struct):
+    records: list[_FilingResult]
 
 
 class _Pairings(msgspec.Struct):
@@ -262,27 +262,27 @@ def _stated(resource: "Resource", records: dict[str, str], answer: str | None) -
     return stated | {"links": links} | ({"new": True} if answer == _NEW else {"record": answer or ""})
 
 
-def _send(session: Session, stated: list[dict[str, Any]], sending: _Sending) -> list[_Filed]:
+def _send(session: Session, stated: list[dict[str, Any]], sending: _Sending) -> list[_FilingResult]:
     content = stated[0]["content"]
     if len(content) <= _PARCEL_BYTES_MAX:
         body = msgspec.msgpack.encode(stated)
         query = sending.query | {"several": "true", "go_on": "true"}
         return _for_each(
-            session.node.upload("/v1/records", BytesIO(body), len(body), _Together, **query).records, stated
+            session.node.upload("/v1/records", BytesIO(body), len(body), _FilingResults, **query).records, stated
         )
     # A batch cannot hold such a large resource. So it has its own request, where a question is a refusal.
     query = {name: value or None for name, value in stated[0].items() if name not in ("content", "links", "pairing")}
     try:
         return [
             session.node.upload(
-                "/v1/records", BytesIO(content), len(content), _Filed, **sending.query, **query, once="true"
+                "/v1/records", BytesIO(content), len(content), _FilingResult, **sending.query, **query, once="true"
             )
         ]
     except CareTraceError as error:
         answer = {"record.unclear": "ask", "record.erased": "erased", "record.withdrawn": "nothing"}.get(error.code)
         if answer is None:
             raise
-        return [_Filed(answer=answer, why=error.message)]
+        return [_FilingResult(answer=answer, why=error.message)]
 
 
 def _for_each(answers: list[T], asked: Sized) -> list[T]:
@@ -293,7 +293,7 @@ def _for_each(answers: list[T], asked: Sized) -> list[T]:
     return answers
 
 
-def _row(entry: int, resource: "Resource", made: _Filed) -> _Row:
+def _row(entry: int, resource: "Resource", made: _FilingResult) -> _Row:
     row: _Row = {"entry": entry, "record": made.record, "transaction": made.transaction or None, "amends": made.amends}
     row |= {"answer": made.answer, "why": made.why, "candidates": made.candidates, "moved_from": made.moved_from}
     row |= {"inherited": made.inherited} | _filed_fields(resource)
@@ -385,7 +385,7 @@ def _with_records(error: CareTraceError, rows: Sequence[_Row]) -> CareTraceError
 # --- Filing one file --------------------------------------------------------------------------------------------------
 
 
-def filed_as(path: Path, stated: Stated) -> Classification:
+def filed_as(path: Path, stated: StatedFacts) -> Classification:
     """Decide how a file is filed. For pictures and other unreadable content, the user's options decide.
 
     Raises:
@@ -896,7 +896,7 @@ def _classified(
     for each in records:
         resource = each.resource
         try:
-            filed = classify(resource, names, datetime.now(UTC).year + 1, Stated(labels=tuple(more_labels)))
+            filed = classify(resource, names, datetime.now(UTC).year + 1, StatedFacts(labels=tuple(more_labels)))
         except FhirError as error:
             refused.append(printable(str(error)))
             continue

@@ -70,16 +70,16 @@ class _Secrets(msgspec.Struct):
     secrets: list[_Secret]
 
 
-class _Undecided(msgspec.Struct):
+class _SealedDecision(msgspec.Struct):
     patient: str
     member: str
     is_decided: bool
     if_participant: Json
 
 
-class _Checked(msgspec.Struct):
+class _AccessCheck(msgspec.Struct):
     decision: str
-    sealed: _Undecided | None = None
+    sealed: _SealedDecision | None = None
 
 
 class Standing(msgspec.Struct):
@@ -283,7 +283,7 @@ def ticket_to_read(session: Session, key: Key, record: str, study: str) -> Ticke
     if not is_sealing(session):
         return None
     question = {"requester": encode_did(key.did), "record": record, "study": study}
-    checked = session.node.post("/v1/consents/check", question, _Checked)
+    checked = session.node.post("/v1/consents/check", question, _AccessCheck)
     if checked.sealed is None:
         return None
     try:
@@ -298,7 +298,7 @@ def ticket_to_read(session: Session, key: Key, record: str, study: str) -> Ticke
 
 def decide_check(session: Session, answer: Json, question: dict[str, str]) -> tuple[Json, str]:
     """Complete a node's answer to ``consent check`` with the wallet's keys. Return it with a note for the user."""
-    sealed = msgspec.convert(answer.get("sealed"), _Undecided | None)
+    sealed = msgspec.convert(answer.get("sealed"), _SealedDecision | None)
     fields = {name: value for name, value in answer.items() if name != "sealed"}
     if sealed is None or sealed.is_decided:
         return fields, ""

@@ -61,7 +61,7 @@ _TABLES = [f"{kind}.{form}" for kind in ("Patient", *TYPES) for form in ("csv", 
 _PSEUDONYM = re.compile(rb"\bp[0-9a-f]{16}\b")
 
 
-class _Kept(msgspec.Struct):
+class _ExportState(msgspec.Struct):
     """What the next export must know. It is a file of its own, because people edit the tables."""
 
     study: str
@@ -83,9 +83,9 @@ class DataSet:
         self.study, self._folder = study, folder
         self._work, self._kept_file = folder / ".unfinished", folder / ".export.json"
         try:
-            self._kept = msgspec.json.decode(self._kept_file.read_bytes(), type=_Kept)
+            self._kept = msgspec.json.decode(self._kept_file.read_bytes(), type=_ExportState)
         except (FileNotFoundError, msgspec.DecodeError):
-            self._kept = _Kept("" if any(folder.iterdir()) else study, 0)
+            self._kept = _ExportState("" if any(folder.iterdir()) else study, 0)
         if self._kept.study != study:
             detail = f"{folder} has other files than an export of this study"
             raise CareTraceError(
@@ -177,7 +177,7 @@ class DataSet:
             "sha256": {each.name: _synced_digest(each) for each in sorted(new.iterdir())},
         }  # fmt: skip
         # This comes first. After a crash, the next export then still knows everybody who was in a table.
-        self._kept = _Kept(self.study, self._kept.version, pseudonyms, withdrawn, manifest)
+        self._kept = _ExportState(self.study, self._kept.version, pseudonyms, withdrawn, manifest)
         write_private(self._kept_file, to_json(self._kept), replace=True)
         for name in _TABLES:
             if not (new / name).exists():

@@ -107,7 +107,7 @@ class HaltRecord(Value, frozen=True, tag=4):
 # --- Who may sign -----------------------------------------------------------------------------------------------------
 
 
-class Signed(Protocol):
+class SignedStatement(Protocol):
     """A statement with its signer's signature."""
 
     @property
@@ -178,7 +178,7 @@ class Membership:
         """Sign a statement that is not a vote."""
         return self._signer.sign(preimage)
 
-    def has_signed(self, signer: int, statement: Signed) -> bool:
+    def has_signed(self, signer: int, statement: SignedStatement) -> bool:
         """Tell whether the validator at a position has signed a statement."""
         if signer >= len(self.names):
             return False

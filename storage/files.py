@@ -36,7 +36,7 @@ class QuarantineFullError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Quarantined:
+class QuarantinedLedger:
     """A ledger in quarantine: its name there, and the reason."""
 
     name: str
@@ -108,11 +108,11 @@ def set_aside(ledger: Path, name: str, why: str, votes: str) -> Path:
     return place
 
 
-def quarantined(ledger: Path) -> tuple[Quarantined, ...]:
+def quarantined(ledger: Path) -> tuple[QuarantinedLedger, ...]:
     """Return the ledgers in quarantine, oldest first."""
     folder = ledger.with_name("quarantine")
     places = sorted(place for place in folder.iterdir() if place.is_dir()) if folder.is_dir() else []
-    return tuple(Quarantined(place.name, _read(place / _WHY), _read(place / _VOTES)) for place in places)
+    return tuple(QuarantinedLedger(place.name, _read(place / _WHY), _read(place / _VOTES)) for place in places)
 
 
 def replace_ledger(ledger: Path) -> None:

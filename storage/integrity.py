@@ -74,7 +74,7 @@ REPLAY_PREFIX = "verify-"
 """The prefix of the second ledger's folder. A verification that was killed leaves this folder behind."""
 
 
-class Executed(Protocol):
+class ExecutionResult(Protocol):
     """The result of executing a block, as far as the ledger stores it. See ``storage.ledger.Commit``."""
 
     @property
@@ -106,7 +106,7 @@ class Executed(Protocol):
         """The validators that decide the next height."""
 
 
-Execute = Callable[[Header, Sequence[Transaction], Ledger], Executed]
+Execute = Callable[[Header, Sequence[Transaction], Ledger], ExecutionResult]
 TrailOf = Callable[[Sequence[Transaction], Sequence[Outcome]], Sequence[tuple[bytes, int]]]
 Progress = Callable[[int, int], None]
 
@@ -339,7 +339,7 @@ def _check_place(header: Header, genesis: Genesis, replay: Ledger) -> None:
         raise DatabaseCorruptError(AREAS[HISTORY], "the header covers another history", header.height)
 
 
-def _check_execution(executed: Executed, head: Head, outcomes: tuple[bytes, ...]) -> None:
+def _check_execution(executed: ExecutionResult, head: Head, outcomes: tuple[bytes, ...]) -> None:
     if executed.outcomes != outcomes:
         raise DatabaseCorruptError(AREAS[OUTCOMES], "executing the block again gives others", head.height)
     if executed.prepared.root != head.result.state_root:

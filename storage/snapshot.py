@@ -436,7 +436,7 @@ class HistoryMismatchError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Checked:
+class VerifiedBlock:
     """A verified past block, with its transactions and outcomes decoded."""
 
     block: Block
@@ -444,7 +444,7 @@ class Checked:
     outcomes: tuple[Outcome, ...]
 
 
-def check_past_block(data: bytes, link: tuple[bytes, bytes] | None, epochs: Epochs) -> Checked:
+def check_past_block(data: bytes, link: tuple[bytes, bytes] | None, epochs: Epochs) -> VerifiedBlock:
     """Verify untrusted bytes. ``link`` contains the digests of header and result that the block above names.
 
     Without it, any block that a quorum has certified is accepted.
@@ -470,7 +470,7 @@ def check_past_block(data: bytes, link: tuple[bytes, bytes] | None, epochs: Epoc
         outcomes = tuple(OUTCOME.decode(outcome) for outcome in past.outcomes)
     except (DecodeError, CertificateError, EpochError) as error:
         raise HistoryMismatchError(str(error)) from None
-    return Checked(Block(header, past.envelopes, certificate, result, past.outcomes), transactions, outcomes)
+    return VerifiedBlock(Block(header, past.envelopes, certificate, result, past.outcomes), transactions, outcomes)
 
 
 def add_below(ledger: Ledger, block: Block, ids: Sequence[bytes], trail: Sequence[tuple[bytes, int]]) -> None:

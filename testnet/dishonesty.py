@@ -31,7 +31,7 @@ from storage.ledger import Ledger
 # --- Changing the past ------------------------------------------------------------------------------------------------
 
 
-class Tampered(NamedTuple):
+class Tampering(NamedTuple):
     """The transaction whose stored outcome now says that it changed nothing."""
 
     height: int
@@ -39,7 +39,7 @@ class Tampered(NamedTuple):
     method: str
 
 
-def deny_newest(data: Path, genesis_file: bytes) -> Tampered | None:
+def deny_newest(data: Path, genesis_file: bytes) -> Tampering | None:
     """Make the database say that the newest transaction with changes has done nothing. Return None if there is none.
 
     Afterwards the database's own checksums are still correct, because its library writes them.
@@ -58,7 +58,7 @@ def deny_newest(data: Path, genesis_file: bytes) -> Tampered | None:
                 batch.put(OUTCOMES + height_key(height), encode(tuple(map(encode, outcomes))))
                 ledger.database.write(batch)
                 transaction = next(each for each in map(decode_transaction, block.envelopes) if each.id == outcome.id)
-                return Tampered(height, outcome.id.hex(), transaction.body.method)
+                return Tampering(height, outcome.id.hex(), transaction.body.method)
         return None
     finally:
         ledger.close()

@@ -8,10 +8,10 @@ from cli.ledger import verify_folder
 from testnet.cluster import Cluster, ClusterError, NodePlace, stop_node
 
 if TYPE_CHECKING:
-    from testnet.dishonesty import Tampered
+    from testnet.dishonesty import Tampering
 
 
-def tamper_with(cluster: Cluster, place: NodePlace) -> "tuple[Tampered, LedgerDamage]":
+def tamper_with(cluster: Cluster, place: NodePlace) -> "tuple[Tampering, LedgerDamage]":
     """Stop a node, forge its ledger, and verify it. The forged ledger is removed, so the node fetches the true one.
 
     Raises:

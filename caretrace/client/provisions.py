@@ -245,7 +245,7 @@ class _Keeper(msgspec.Struct):
     encryption_key: Hex
 
 
-class _Sealed(msgspec.Struct):
+class _SealedAnswer(msgspec.Struct):
     answer: Hex
 
 
@@ -295,7 +295,7 @@ def _ask_keeper(
         question = replace(question, signed=(key.signing_key, signature))
     try:
         sealed = encryption.seal_question(bytes.fromhex(keeper.encryption_key), question, chain_id)
-        said = session.node.post_msgpack(_PATH, sealed, _Sealed, patient=patient)
+        said = session.node.post_msgpack(_PATH, sealed, _SealedAnswer, patient=patient)
         answer = encryption.open_answer(question, bytes.fromhex(said.answer))
     except encryption.SealError:
         detail = f"the node's answer about the labels is not from {keeper.member}; nothing was signed"

@@ -403,7 +403,7 @@ class CreatedBy(msgspec.Struct):
         return self.transaction
 
 
-class _Registered(CreatedBy):
+class _Registration(CreatedBy):
     newest: str
 
 
@@ -414,7 +414,7 @@ def _registration_of(session: Session, record: str) -> tuple[bytes, str]:
         CareTraceError: the node does not show it, or shows another record's.
         ReceiptError: the receipt does not verify.
     """
-    shown = session.node.get(f"/v1/records/{quote(record)}", _Registered)
+    shown = session.node.get(f"/v1/records/{quote(record)}", _Registration)
     return commitment_of(session, shown.transaction_of(record), record), shown.newest
 
 

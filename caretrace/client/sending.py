@@ -47,7 +47,7 @@ from caretrace.protocol.versions import how_to_support, supported_version
 LIFETIME_S = 600
 
 
-class _Accepted(msgspec.Struct):
+class _Acceptance(msgspec.Struct):
     transactions: list[str]
 
 
@@ -120,7 +120,7 @@ def send(session: Session, body: bytes, signatures: Sequence[bytes]) -> None:
     with naming(transaction):
         session.require_node()
         envelopes = [encode_envelope(body, signatures)]
-        accepted = session.node.post_msgpack("/v1/transactions", envelopes, _Accepted).transactions
+        accepted = session.node.post_msgpack("/v1/transactions", envelopes, _Acceptance).transactions
     if accepted != [transaction]:
         raise CareTraceError("node.bad_answer", "the node accepted another transaction than the one that was sent")
 

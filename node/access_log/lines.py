@@ -204,7 +204,7 @@ def _u64(number: int) -> bytes:
 # hospital can withhold a name, and the patient can still check the line.
 
 
-class Unmasked(msgspec.Struct, frozen=True, array_like=True):
+class DigestText(msgspec.Struct, frozen=True, array_like=True):
     """The text behind a digest in a sealed line. The salt prevents guessing it."""
 
     salt: Bytes32
@@ -222,8 +222,8 @@ class Mask:
     def __init__(self, log_key: bytes, patient: str, secret: bytes) -> None:
         """Use the log's key, which no patient knows, and the patient's id and secret."""
         self.secret = secret
-        self.patient = Unmasked(hmac.digest(secret, b"patient", "sha256"), patient)
-        self.people: dict[str, Unmasked] = {}
+        self.patient = DigestText(hmac.digest(secret, b"patient", "sha256"), patient)
+        self.people: dict[str, DigestText] = {}
         self._key = hmac.digest(log_key, b"names" + secret, "sha256")
         self._patient_digest = self.patient.digest
         self._digests: dict[tuple[str, str, str], str] = {}
@@ -239,7 +239,7 @@ class Mask:
             return line
         person = (line.who, line.name, line.source)
         if person not in self._digests:
-            name = Unmasked(hmac.digest(self._key, encode(person), "sha256"), line.name or line.who)
+            name = DigestText(hmac.digest(self._key, encode(person), "sha256"), line.name or line.who)
             self._digests[person] = name.digest
             self.people[name.digest] = name
         return msgspec.structs.replace(line, who=self._digests[person], name=self._patient_digest)
@@ -318,7 +318,7 @@ class LogPage(msgspec.Struct, frozen=True, kw_only=True):
     closing: Closing | None = None
     lost: tuple[tuple[Uint, Uint], ...] = ()
     people: dict[str, ReaderNames] = {}
-    names: tuple[Unmasked, ...] = ()
+    names: tuple[DigestText, ...] = ()
     kept_from: Seal | None = None
 
 
@@ -335,8 +335,8 @@ class LineProof(Value, frozen=True, kw_only=True):
     version: Literal[0]
     member: MemberName
     line: tuple[Uint, str, str, str, str, str, str, str]
-    name: Unmasked | None
-    patient: Unmasked | None
+    name: DigestText | None
+    patient: DigestText | None
     salt: Bytes32
     index: Uint
     count: Uint
@@ -410,7 +410,7 @@ def _require_listed(first: LogPage, seal: int, named: int | None, listed: int | 
 
 
 def prove_line(
-    member: str, secret: bytes, part: SealedLines, index: int, name: Unmasked | None, patient: Unmasked | None
+    member: str, secret: bytes, part: SealedLines, index: int, name: DigestText | None, patient: DigestText | None
 ) -> LineProof:
     """Return the proof of one of a patient's lines in a seal."""
     seal, leaves = part.seal, _line_leaves(secret, part.seal.number, part.lines)

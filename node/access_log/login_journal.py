@@ -29,7 +29,7 @@ log = logging.getLogger("caretrace.own_log")
 FILES = "journal-*.jsonl"
 
 
-class Said(msgspec.Struct, frozen=True, kw_only=True):
+class TokenClaims(msgspec.Struct, frozen=True, kw_only=True):
     """Claims of an access token, under their own names."""
 
     iss: str
@@ -41,7 +41,7 @@ class Said(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Proof(msgspec.Struct, frozen=True, kw_only=True):
-    """One line. ``login`` and ``key`` are hexadecimal; ``said`` is the text of a JSON object (``Said``)."""
+    """One line. ``login`` and ``key`` are hexadecimal; ``said`` is the text of a JSON object (``TokenClaims``)."""
 
     login: str
     key: str

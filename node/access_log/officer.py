@@ -34,7 +34,7 @@ from node.access_log.officer_rules import (
     POINTS,
     Account,
     Directory,
-    Judged,
+    Judgement,
     Scope,
     Staffer,
     Traits,
@@ -136,7 +136,7 @@ class Tally:
 
 
 @dataclass(slots=True, kw_only=True)
-class Affected:
+class AffectedPatient:
     """A patient whose data was reached. ``is_explained`` says whether treatments explain it all; None if unknown."""
 
     patient: Patient
@@ -323,13 +323,13 @@ class Inquiry:
         record = RECORDS.get(self._ledger.state, IdKind.RECORD.parse(what.partition(" ")[0]))
         return record.category if record else ""
 
-    def affected(self, accounts: Sequence[Account], scope: Scope, most: int) -> tuple[list[Affected], int]:
+    def affected(self, accounts: Sequence[Account], scope: Scope, most: int) -> tuple[list[AffectedPatient], int]:
         """Return whose data some accounts have reached, by family name, and the number of their failed attempts.
 
         It stops after one patient more than ``most``.
         """
         directory, has_encounters = Directory(self._log.employees()), self._log.encounter_state() is not None
-        found, failed = dict[object, Affected](), 0
+        found, failed = dict[object, AffectedPatient](), 0
         with self._log.reading(scope) as reader:
             for patient_id, visits in self.visits(accounts, scope):
                 failed += sum(each.failed for each in visits)
@@ -337,7 +337,7 @@ class Inquiry:
                 if not (reached := [each for each in visits if each.whats and each.acts != {"emergency"}]):
                     continue
                 patient, first_ms = self.patient(patient_id), reached[0].first_ms
-                new = Affected(
+                new = AffectedPatient(
                     patient=patient, first_ms=first_ms, last_ms=first_ms, is_explained=has_encounters or None
                 )
                 affected = found.setdefault(patient.ids[0] if patient.ids else len(found), new)
@@ -475,7 +475,7 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
 class Finding(msgspec.Struct, frozen=True, kw_only=True):
     """A verdict, with the look as the list showed it."""
 
-    judged: Judged
+    judged: Judgement
     account: Account
     first_ms: int
     last_ms: int
@@ -508,7 +508,7 @@ class Review(msgspec.Struct, frozen=True, kw_only=True):
     key: str
 
 
-class Signed(NamedTuple):
+class LoggedReview(NamedTuple):
     """A review as the log has it. ``review`` is None if its line cannot be read."""
 
     review: Review | None
@@ -563,10 +563,10 @@ class Reviews:
                 return line, note
         return None
 
-    def all(self) -> list[Signed]:
+    def all(self) -> list[LoggedReview]:
         """Return the reviews, the oldest first."""
         page = self._log.lines_of([REVIEWS], limit=_REVIEWS_MAX)
-        return [Signed(_decoded(each.line.what, Review), each) for each in reversed(page.lines)]
+        return [LoggedReview(_decoded(each.line.what, Review), each) for each in reversed(page.lines)]
 
     def finding(self, digest: str) -> Finding | None:
         """Return a verdict of a review; None unless the log has it as it was signed."""
@@ -575,7 +575,7 @@ class Reviews:
 
     def sign(
         self, officer: Officer, text: str, seen: tuple[Line, Note], found: Sequence[tuple[int, Finding]]
-    ) -> Signed:
+    ) -> LoggedReview:
         """Sign a review of a list, with each verdict's patient. The same review, sent again, is not signed twice."""
         (listed, note), contents = seen, [(patient, msgspec.json.encode(each)) for patient, each in found]
         assert note.scope, "the note of a list has its scope"
@@ -626,7 +626,7 @@ class Reviews:
     def _preimage(self, what: str) -> bytes:
         return f"CARETRACE/review/1 {self._custodian.chain_id.hex()} {self._custodian.member} {what}".encode()
 
-    def problems(self, signed: Signed, before: Signed | None) -> list[str]:
+    def problems(self, signed: LoggedReview, before: LoggedReview | None) -> list[str]:
         """Check a review's signature, its link to the one before, and its verdicts. Return what is wrong, as codes."""
         if (review := signed.review) is None:
             return ["signature"]

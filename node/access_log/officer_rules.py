@@ -89,7 +89,7 @@ class Scope(msgspec.Struct, frozen=True):
     is_pending: bool = False
 
 
-class Judged(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class Judgement(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An officer's verdict on one look of a list, or on all looks of a case."""
 
     look: Text

@@ -32,7 +32,7 @@ from node.api.routes import (
 )
 from node.api.services import Services, words_in
 from node.api.trail import named
-from node.contracts.emergency import CASE_COUNTS, CASES, CaseEntry, load_case_place, permits
+from node.contracts.emergency import CASE_COUNTS, CASES, EmergencyEntry, load_case_place, permits
 from node.contracts.entries import MEMBERS, PEOPLE
 from node.contracts.signers import load_speaker
 from node.member.threads import in_thread
@@ -48,7 +48,7 @@ _NUMBER = re.compile(f"[0-9a-f]{{{NUMBER_DIGITS},64}}")
 _MISHEARD = str.maketrans("oil", "011")
 
 
-class Cases:
+class Emergencies:
     """The routes about emergencies. They only read."""
 
     def __init__(self, services: Services) -> None:
@@ -180,7 +180,7 @@ class Cases:
                 return True
         return False
 
-    def _found(self, case: str) -> tuple[bytes, CaseEntry]:
+    def _found(self, case: str) -> tuple[bytes, EmergencyEntry]:
         raw = typed(IdKind.CASE, case, "case")
         entry = CASES.get(self._ledger.state, raw)
         if entry is None:

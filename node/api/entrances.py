@@ -12,7 +12,7 @@ from node.access_log.officer_rules import OFFICER as OFFICERS_PATH
 from node.api.gate import Entrance, whole
 from node.api.office_looks import OfficeHolder, OfficeLooks
 from node.api.replies import ProblemError
-from node.api.rights import Asked, Caller, limit_to_member, not_yours, viewer_in_header
+from node.api.rights import Caller, Inquiry, limit_to_member, not_yours, viewer_in_header
 from node.api.routes import OFFICE_HEADER, Route, RouteTable
 from node.api.security_log import SecurityLog
 from node.api.server import require_in_service
@@ -43,7 +43,7 @@ class NodeEntrance(Entrance):
         """Check the route's rule for a patient or practitioner, whose body was read."""
         scope, services = request.scope, self._services
         scope["caller"] = caller
-        scope["asked"] = asked = Asked(
+        scope["asked"] = asked = Inquiry(
             caller=caller,
             path=request.path_params,
             query=request.query_params,

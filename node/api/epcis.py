@@ -21,7 +21,7 @@ from node.api.services import Services
 from node.supply_chain.epcis.document import EpcisError, read_document, read_single_event
 from node.supply_chain.epcis.model import Json
 from node.supply_chain.epcis.operations import OWN_NAMESPACE
-from node.supply_chain.epcis.store import Captured, QueryError, read_query
+from node.supply_chain.epcis.store import CapturedEvent, QueryError, read_query
 from node.views.rendering import show_time_ms
 
 CAPTURE, EVENTS = "/epcis/capture", "/epcis/events"
@@ -154,7 +154,7 @@ class Epcis:
         return _reply(shown | {"@context": [*_CONTEXT, *shown.get("@context", [])]}, headers=ledger)
 
 
-def _shown(captured: Captured) -> Json:
+def _shown(captured: CapturedEvent) -> Json:
     """Return an event as it was sent, with its hash and the time of its capture.
 
     Neither changes what the event says.
@@ -167,7 +167,7 @@ def _shown(captured: Captured) -> Json:
     return captured.content | own | namespaces
 
 
-def _answer(found: list[Captured]) -> Json:
+def _answer(found: list[CapturedEvent]) -> Json:
     body = {
         "eventList": [_shown(each) for each in found],
         "caretrace:transactions": {each.name: list(each.transactions) for each in found if not each.is_wrong},

@@ -96,7 +96,7 @@ class Gate:
                 await self._unknown(scope)(scope, receive, send)
                 return
             if "body" in scope:
-                receive = Repeated(scope["body"], receive)
+                receive = BodyReplay(scope["body"], receive)
             held = list[Message]()
 
             async def holding(message: Message) -> None:
@@ -180,7 +180,7 @@ def _limited(scope: Scope, receive: Receive, bytes_max: int) -> Receive:
     return counting
 
 
-class Repeated:
+class BodyReplay:
     """Replays a body that was already read, followed by any later messages."""
 
     def __init__(self, body: bytes, receive: Receive) -> None:

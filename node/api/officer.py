@@ -66,6 +66,7 @@ from node.access_log.officer import (
     FOUND_MAX,
     Finding,
     Inquiry,
+    LoggedReview,
     Look,
     Note,
     Officer,
@@ -73,7 +74,6 @@ from node.access_log.officer import (
     Patient,
     Review,
     Reviews,
-    Signed,
     Tally,
     kind_of,
     points_of,
@@ -84,7 +84,7 @@ from node.access_log.officer_rules import (
     LISTED_MAX,
     NOTICE_MS,
     Account,
-    Judged,
+    Judgement,
     Ms,
     Scope,
     Tables,
@@ -186,7 +186,7 @@ class NewReview(OfficerQuestion):
     list_id: Text = ""
     note: Text = ""
     keep_open: bool = False
-    findings: Annotated[tuple[Judged, ...], msgspec.Meta(max_length=FINDINGS_MAX)] = ()
+    findings: Annotated[tuple[Judgement, ...], msgspec.Meta(max_length=FINDINGS_MAX)] = ()
 
 
 class NewMistake(OfficerQuestion, kw_only=True):
@@ -583,7 +583,7 @@ class OfficerRoutes:
             reviews=shown, total=len(every), is_intact=is_intact, mismatch=why or None, lost_seals=has_lost
         )
 
-    def _signed(self, signed: Signed, problems: list[str]) -> SignedReview:
+    def _signed(self, signed: LoggedReview, problems: list[str]) -> SignedReview:
         stored, review = signed.stored, signed.review
         shown = SignedReview(
             number=None,
@@ -875,8 +875,8 @@ def _show_finding(finding: Finding, patient: Patient) -> ReviewFinding:
     )
 
 
-def _finding(look: Look, judged: Judged) -> Finding:
-    visit, said = look.visit, Judged(look.id, judged.verdict, clean(judged.reason, 512))
+def _finding(look: Look, judged: Judgement) -> Finding:
+    visit, said = look.visit, Judgement(look.id, judged.verdict, clean(judged.reason, 512))
     return Finding(
         judged=said,
         account=visit.account,

@@ -30,7 +30,7 @@ from node.access_log.days import day_of, zone_name, zone_of
 from node.api import rights
 from node.api.record import RECORDS_MAX, custody_problems
 from node.api.replies import FhirPatient, PatientDid, ProblemError, ShortText, hint_of, person, read_body
-from node.api.rights import Asked
+from node.api.rights import Inquiry
 from node.api.routes import (
     DESK,
     JSON,
@@ -448,7 +448,7 @@ class PatientNameRoutes:
         """The names and birth dates of ``patients``, as far as they are known and the caller may learn them."""
         wanted = await read_body(request, PatientsToName)
         dids = [person(each, "patients") for each in wanted.patients]
-        asked: Asked | None = request.scope.get("asked")
+        asked: Inquiry | None = request.scope.get("asked")
         own = [each for each in dids if asked is None or asked.is_close(each)]
         found, silent = await self._search.names_of(own, None)
         if asked and self._is_own_clinician(asked):
@@ -457,11 +457,11 @@ class PatientNameRoutes:
         shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
         return PatientMatches(patients=shown, unanswered=silent)
 
-    def _is_own_clinician(self, asked: Asked) -> bool:
+    def _is_own_clinician(self, asked: Inquiry) -> bool:
         who = asked.caller.person
         return isinstance(who, Practitioner) and is_clinician(who) and asked.is_own_staff
 
-    def _clinician(self, asked: Asked) -> bytes:
+    def _clinician(self, asked: Inquiry) -> bytes:
         if not self._is_own_clinician(asked):
             raise ProblemError(403, "search.not_clinician", "only this hospital's clinicians can search for patients")
         return asked.caller.did

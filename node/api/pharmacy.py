@@ -24,7 +24,7 @@ from node.contracts.entries import Patient
 from node.contracts.product import UNDO_DAYS
 from node.contracts.signers import load_speaker
 from node.supply_chain.parts import SupplyChain
-from node.supply_chain.sending import Done
+from node.supply_chain.sending import Submission
 from node.supply_chain.serials import Unit, is_placeholder
 from node.supply_chain.stock import Handover, Pack, TradeError
 from node.supply_chain.verification import Facts, Reading, answer_to, custody_of, may_give_unchecked
@@ -290,7 +290,7 @@ class PharmacyArrivals:
         """Open a container. The answer comes once the ledger has that."""
         return await self._after(decode_json(await request.body(), Unpack).act(self._trade))
 
-    async def _after(self, act: Awaitable[list[Done]]) -> Arrivals:
+    async def _after(self, act: Awaitable[list[Submission]]) -> Arrivals:
         for done in await trying(act):
             await trying(self._trade.settlement.wait_for(done.transaction))
         return await self.arrivals()

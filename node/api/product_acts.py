@@ -13,7 +13,7 @@ from node.api.replies import person, typed
 from node.supply_chain.lot_stock import Preference
 from node.supply_chain.operations import Agreement
 from node.supply_chain.parts import SupplyChain
-from node.supply_chain.sending import Done
+from node.supply_chain.sending import Submission
 from node.supply_chain.serials import is_placeholder, placeholders
 from node.supply_chain.stock import Pack, TradeError
 
@@ -84,7 +84,7 @@ class Commission(Packs, frozen=True, kw_only=True):
 
     expiry_s: int
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         if self.lot is None:
             raise TradeError("request.invalid", "name the lot of the packs", "lot")
@@ -104,7 +104,7 @@ class Packing(Goods, frozen=True, kw_only=True):
 
     sscc: _Text
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         return await trade.contents.put_in(self.all_packs(trade), self.labels(), gs1.sscc(self.sscc))
 
@@ -114,7 +114,7 @@ class Unpack(Goods, frozen=True, kw_only=True):
 
     sscc: _Text
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         labels, sscc = self.labels(), gs1.sscc(self.sscc)
         if self.packs or labels:
@@ -131,7 +131,7 @@ class Ship(Goods, frozen=True, kw_only=True):
     documents: Annotated[list[_Text], msgspec.Meta(max_length=16)] = []
     price: _Text = ""
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         agreed = Agreement(tuple(self.documents), self.price, self.until_s)
         return [await trade.desk.ship(self.all_packs(trade), self.labels(), self.to, agreed)]
@@ -143,7 +143,7 @@ class Receive(Goods, frozen=True, kw_only=True):
     shipment: _Text
     accept: bool = True
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         shipment = typed(IdKind.HOLDING, self.shipment, "shipment")
         packs, labels = self.all_packs(trade, shipment), self.labels()
@@ -159,19 +159,19 @@ class Cancel(Goods, frozen=True, kw_only=True):
 
     shipment: _Text
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         shipment = typed(IdKind.HOLDING, self.shipment, "shipment")
         goods = trade.answers.inside(shipment, self.all_packs(trade, shipment), self.labels())
         return await trade.answers.cancel(shipment, goods)
 
 
-class Lost(_Form, frozen=True, kw_only=True):
+class Loss(_Form, frozen=True, kw_only=True):
     """A shipment that was lost or stolen on its way."""
 
     shipment: _Text
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         return await trade.answers.report_loss(typed(IdKind.HOLDING, self.shipment, "shipment"))
 
@@ -212,7 +212,7 @@ class Dispense(Single, frozen=True, kw_only=True):
 
     patient: _Text
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         return [await trade.counter.dispense(self.from_stock(trade), person(self.patient, "patient"))]
 
@@ -222,7 +222,7 @@ class Issue(Packs, frozen=True, kw_only=True):
 
     ward: Annotated[str, msgspec.Meta(min_length=1, max_length=128)]
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         if (self.quantity or len(self.serials)) > ISSUED_MAX:
             raise TradeError("request.invalid", f"a ward gets at most {ISSUED_MAX} packs at once", "serials")
@@ -236,7 +236,7 @@ class Implant(Single, frozen=True, kw_only=True):
     patient: _Text
     serial_unknown: bool = False
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         patient = person(self.patient, "patient")
         if self.serial is None and self.serial_unknown and trade.lot_stock.has_serials(*self.lot_name()):
@@ -250,7 +250,7 @@ class TakeBack(Single, frozen=True, kw_only=True):
 
     patient: _Text | None = None
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         if self.serial is not None or self.patient is None:
             return [await trade.counter.take_back(self.pack())]
@@ -270,7 +270,7 @@ class Undo(Packs, frozen=True, kw_only=True):
     patient: _Text | None = None
     ward: _Text | None = None
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         if len({self.patient, self.ward} - {None}) > (self.quantity is not None):
             raise TradeError("request.invalid", "name a patient or a ward, and only with a quantity", "quantity")
@@ -291,7 +291,7 @@ class Undo(Packs, frozen=True, kw_only=True):
 class Uncommission(Single, frozen=True, kw_only=True):
     """One of the packs of a mistaken commission."""
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         return [await trade.mistakes.uncommission(self.pack(trade.lot_stock.commissioned_last))]
 
@@ -302,7 +302,7 @@ class CorrectLot(Single, frozen=True, kw_only=True):
     new_lot: _Text
     new_expiry_s: Annotated[int, msgspec.Meta(ge=0, lt=1 << 40)] | None = None
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         pack = self.pack(trade.lot_stock.commissioned_last)
         return [await trade.lots.correct(pack, gs1.lot(self.new_lot), self.new_expiry_s)]
@@ -324,7 +324,7 @@ class Derive(Lot, frozen=True, kw_only=True):
 
     sources: Annotated[list[Lot], msgspec.Meta(min_length=1, max_length=64)]
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         return await trade.lots.derive(self.name(), [source.name() for source in self.sources])
 
@@ -332,7 +332,7 @@ class Derive(Lot, frozen=True, kw_only=True):
 class Scan(Single, frozen=True, kw_only=True):
     """A pack that somebody has in hand here."""
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         return [await trade.counter.scan(self.pack())]
 
@@ -342,7 +342,7 @@ class Decommission(Packs, frozen=True, kw_only=True):
 
     ending: Ending
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         return await trade.counter.decommission(self.each(trade, "quarantined first"), self.ending)
 
@@ -352,7 +352,7 @@ class Quarantine(Packs, frozen=True, kw_only=True):
 
     reason: Reason
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         return await _without_misprints(
             trade,
@@ -368,7 +368,7 @@ class Resolve(_Form, frozen=True, kw_only=True):
     quarantine: _Text
     finding: Finding
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         return [await trade.counter.resolve(typed(IdKind.QUARANTINE, self.quarantine, "quarantine"), self.finding)]
 
@@ -381,7 +381,7 @@ class Recall(_Form, frozen=True, kw_only=True):
     level: Level
     serials: Annotated[list[_Text], msgspec.Meta(max_length=PACKS_MAX)] = []
 
-    async def act(self, trade: SupplyChain) -> list[Done]:
+    async def act(self, trade: SupplyChain) -> list[Submission]:
         """Carry out the request."""
         gtin, lot = gs1.gtin(self.gtin), gs1.lot(self.lot)
         packs = [Pack(gtin, gs1.serial(serial), lot) for serial in self.serials]
@@ -391,8 +391,8 @@ class Recall(_Form, frozen=True, kw_only=True):
 
 
 async def _without_misprints(
-    trade: SupplyChain, packs: list[Pack], stop: Callable[[list[Pack]], Awaitable[list[Done]]], done_to: str
-) -> list[Done]:
+    trade: SupplyChain, packs: list[Pack], stop: Callable[[list[Pack]], Awaitable[list[Submission]]], done_to: str
+) -> list[Submission]:
     """Stop packs from being used, even if some of the named packs do not exist.
 
     Raises:
@@ -439,7 +439,7 @@ FORMS: dict[str, Any] = {
     "quarantine": Quarantine,
     "resolve": Resolve,
     "recall": Recall,
-    "lost": Lost,
+    "lost": Loss,
     "correct-lot": CorrectLot,
     "derive": Derive,
 }

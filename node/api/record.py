@@ -2,7 +2,7 @@
 
 * Registered records: lists, overviews, releases, patients' requests for corrections, copies and erasures.
 * New records: ``NewRecords`` reads the request, and ``node.records.filing`` stores them in this member's vault.
-* A hospital's review of its own records: ``Misfiled`` and ``Mixups``.
+* A hospital's review of its own records: ``FilingReview`` and ``Mixups``.
 """
 
 import logging
@@ -106,10 +106,10 @@ from node.fhir.topics import GENETICS
 from node.member.custodian import outcome_of
 from node.member.threads import in_thread
 from node.records.access import ReleaseError
-from node.records.classification import Reviewed
+from node.records.classification import ReviewedRecord
 from node.records.copies import CopyError
 from node.records.deposits import About, DepositError
-from node.records.filing import Entry, Filed, Filing, Wishes, note_loosening
+from node.records.filing import Entry, Filing, FilingResult, Wishes, note_loosening
 from node.records.filing_plan import Delivery, DeliveryError, FilingError, Obstacle, pair_file
 from node.records.labels import LabelError, LabelKeyError
 from node.records.misfiled import Mixup, MixupReview
@@ -693,7 +693,7 @@ class NewRecords:
         await self._filing.note_delivery(made, () if wishes.is_dry else number)
         return _filed_together_reply(made)
 
-    async def _status(self, filed: Filed, wait_s: float) -> str:
+    async def _status(self, filed: FilingResult, wait_s: float) -> str:
         """Wait for the transaction of a record, and return its outcome; empty if there is none by then."""
         transaction = filed.deposited.transaction if filed.deposited and wait_s else None
         outcome = transaction and await outcome_of(self._services.ledger, self._services.commits, transaction, wait_s)
@@ -717,7 +717,7 @@ class NewRecords:
         ]
         return Pairings(pairings=await in_thread(pair_file, self._services.known, person(patient, "patient"), file))
 
-    async def _take(self, request: Request, entry: Entry, wishes: Wishes, *, once: bool) -> Filed:
+    async def _take(self, request: Request, entry: Entry, wishes: Wishes, *, once: bool) -> FilingResult:
         try:
             with custody_problems():
                 async with self._deposits, aclosing(request.stream()) as stream:
@@ -858,20 +858,20 @@ _OBSTACLES = {
 """The status of each obstacle, and after how many seconds the client may try again."""
 
 
-def _filed_reply(filed: Filed, status: str = "") -> Reply[FiledRecord]:
+def _filed_reply(filed: FilingResult, status: str = "") -> Reply[FiledRecord]:
     """Answer with the record's id, the record that it corrects, and its transaction, unless it existed before."""
     shown = _show_filed(filed)
     shown.status = status or UNSET
     return reply(shown, 202 if shown.transaction else 200)
 
 
-def _filed_together_reply(filed: Sequence[Filed]) -> Reply[FiledRecords]:
+def _filed_together_reply(filed: Sequence[FilingResult]) -> Reply[FiledRecords]:
     """Answer the same for several contents, in their order."""
     shown = [_show_filed(each) for each in filed]
     return reply(FiledRecords(records=shown), 202 if any(each.transaction for each in shown) else 200)
 
 
-def _show_filed(filed: Filed) -> FiledRecord:
+def _show_filed(filed: FilingResult) -> FiledRecord:
     shown = FiledRecord(
         answer=filed.answer,
         why=filed.why,
@@ -943,7 +943,7 @@ Unstated = Annotated[
 ]
 
 
-class Misfiled:
+class FilingReview:
     """The routes for a hospital's review of its filed records."""
 
     def __init__(self, services: Services) -> None:
@@ -1004,7 +1004,7 @@ class Misfiled:
         return [_show_misfiled(record, reviewed, is_anothers=is_anothers)]
 
 
-def _show_misfiled(record: bytes, reviewed: Reviewed, *, is_anothers: bool) -> MisfiledRecord:
+def _show_misfiled(record: bytes, reviewed: ReviewedRecord, *, is_anothers: bool) -> MisfiledRecord:
     stored, right = reviewed.stored, reviewed.right
     return MisfiledRecord(
         record=show_id("record", record),

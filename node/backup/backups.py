@@ -387,7 +387,7 @@ _MARKER = "restoring"
 
 
 @dataclass(frozen=True, slots=True)
-class Restored:
+class RestoredHome:
     """A restored home: its member, how many ciphertexts it has, and which ciphertexts and months it lacks, and why."""
 
     member: str
@@ -402,7 +402,7 @@ def restore(
     identities: Sequence[x25519.Identity],
     home: Home,
     progress: Progress,
-) -> Restored:
+) -> RestoredHome:
     """Restore a home from a set; after an interruption, the same command continues.
 
     Raises:
@@ -441,7 +441,7 @@ def restore(
     # Last, so that a home with settings is complete.
     write_private(home.config_file, settings, replace=True)
     (home.path / _MARKER).unlink()
-    return Restored(config.name, content.ciphertexts - len(missing), missing | lost, months)
+    return RestoredHome(config.name, content.ciphertexts - len(missing), missing | lost, months)
 
 
 def _check_empty(home: Home, config: Config, name: str) -> None:
@@ -480,7 +480,7 @@ def _fill_vault(vault: Vault, source: Vault, content: BackupSet, progress: Progr
 # the vault, where they open nothing yet. Everything else waits in ``adopted/MEMBER.SET``.
 
 
-class Adopted(NamedTuple):
+class AdoptedBackup(NamedTuple):
     """The result. ``bucket`` is the object store with the ciphertext, if the backup has none."""
 
     member: str
@@ -501,7 +501,7 @@ def adopt(
     vault: Vault,
     open_keys: OpenKeys,
     progress: Progress,
-) -> Adopted:
+) -> AdoptedBackup:
     """Adopt a set. After an interruption, or with a newer set, only the missing ciphertext is copied.
 
     Raises:
@@ -548,4 +548,4 @@ def adopt(
             unpacked.path.rename(target)
     finally:
         shutil.rmtree(unpacked.path, ignore_errors=True)
-    return Adopted(content.member, content.ciphertexts - len(lost), missing | lost, content.vault)
+    return AdoptedBackup(content.member, content.ciphertexts - len(lost), missing | lost, content.vault)

@@ -9,7 +9,7 @@ from caretrace.protocol.declaring import Key, StateReader, Table, Writes
 from caretrace.protocol.erasure_certificate import HOLDERS, Holder, HoldersEntry
 from caretrace.protocol.record import Kinds
 from node.contracts.entries import RECORDS, Entry, Person, Practitioner, RecordEntry, acts_for, present_name
-from node.contracts.policy import DAY_MAX, Aspects, Known
+from node.contracts.policy import DAY_MAX, Aspects, RecordFacts
 from node.contracts.protocol import version_in_force
 from node.contracts.rule import Call, ContractError
 from node.contracts.signers import acting_member, acting_names
@@ -82,7 +82,7 @@ def load_kinds(state: StateReader, record_id: bytes, record: RecordEntry) -> Kin
     return KINDS.get(state, record_id) or kinds_of(record.category, record.tags, record.year)
 
 
-def load_known(state: StateReader, record_id: bytes, record: RecordEntry) -> Known:
+def load_known(state: StateReader, record_id: bytes, record: RecordEntry) -> RecordFacts:
     """Return what the ledger knows of a record. The statements of its newest correction also apply to it.
 
     Attack: somebody corrects a record 64 times, each time with other labels. If all corrections counted, every request
@@ -108,7 +108,7 @@ def _plain_aspects(category: str, year: int) -> Aspects:
     return Aspects(known_by(kinds_of(category, (), year)), category, ())
 
 
-def known_by(kinds: Kinds) -> Known:
+def known_by(kinds: Kinds) -> RecordFacts:
     """Turn the statements about a record into facts for the policy.
 
     The days follow from the years, as far as they are certain.
@@ -119,7 +119,7 @@ def known_by(kinds: Kinds) -> Known:
     """
     first = kinds.first_year * 10_000 + 1231 if kinds.first_year else 0
     last = kinds.last_year * 10_000 + 101 if kinds.last_year else DAY_MAX
-    return Known(categories=kinds.categories, labels=kinds.labels, days=(first, last))
+    return RecordFacts(categories=kinds.categories, labels=kinds.labels, days=(first, last))
 
 
 def days_within(kinds: Kinds) -> tuple[int, int]:
@@ -128,10 +128,10 @@ def days_within(kinds: Kinds) -> tuple[int, int]:
     return (kinds.first_year * 10_000 + 101 if kinds.first_year else 0), last
 
 
-def join_kinds(known: Iterable[Known]) -> Known:
+def join_kinds(known: Iterable[RecordFacts]) -> RecordFacts:
     """Combine the facts from several sources."""
     sources = list(known)
-    return Known(
+    return RecordFacts(
         categories=tuple(dict.fromkeys(category for each in sources for category in each.categories)),
         labels=tuple(dict.fromkeys(label for each in sources for label in each.labels)),
         days=(min(each.days[0] for each in sources), max(each.days[1] for each in sources)),

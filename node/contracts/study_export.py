@@ -21,7 +21,7 @@ from caretrace.protocol.study import (
 )
 from node.contracts.access import decide_for_study, read_request, standing_consents
 from node.contracts.entries import MEMBERS, PEOPLE, STUDIES, AccessEntry, Entry, Practitioner, RecordEntry, StudyEntry
-from node.contracts.policy import Known
+from node.contracts.policy import RecordFacts
 from node.contracts.rule import Call, Changes, ContractError, Overlay, rule
 from node.contracts.signers import acting_member, signing_practitioner, validity
 from node.contracts.study import (
@@ -208,7 +208,7 @@ def line_ms(state: StateReader, study_id: bytes, study: StudyEntry, patient: byt
 
 
 def may_have_names(
-    state: StateReader, permit: AccessEntry, record: RecordEntry, time_s: int, known: Known | None = None
+    state: StateReader, permit: AccessEntry, record: RecordEntry, time_s: int, known: RecordFacts | None = None
 ) -> bool:
     """Tell whether a study's permit gets a record as it is stored.
 

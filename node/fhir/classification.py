@@ -91,7 +91,7 @@ class Classification:
 
 
 @dataclass(frozen=True, slots=True)
-class Stated:
+class StatedFacts:
     """What a person, or the Bundle around it, says of a record. It adds to what the record says of itself.
 
     ``not_about`` are topics, by their labels or ``genetics``, that a person has denied: they are not guessed.
@@ -103,12 +103,12 @@ class Stated:
     not_about: tuple[str, ...] = ()
 
 
-NOTHING_STATED = Stated()
+NOTHING_STATED = StatedFacts()
 _Objects = Iterable[tuple[str, dict[str, Any]]]
 
 
 def classify(
-    resource: dict[str, Any], patient: PatientNames | None, year_max: int, stated: Stated = NOTHING_STATED
+    resource: dict[str, Any], patient: PatientNames | None, year_max: int, stated: StatedFacts = NOTHING_STATED
 ) -> Classification:
     """Decide how a resource is filed as a record of a patient.
 

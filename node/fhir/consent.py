@@ -66,7 +66,7 @@ _TO_SIGN = ("active", "proposed")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Stated:
+class StatedConsent:
     """A Consent as the ledger takes it: whose, given by whom, whether it stands, and the call.
 
     ``exclusion`` is a second call, to be sent before ``call``: the document denies something and permits exceptions.
@@ -92,7 +92,7 @@ class Stated:
         return [self.call] if self.exclusion is None else [self.exclusion, self.call]
 
 
-def read_consent(resource: Any, names: Names, purposes: tuple[str, ...] = ()) -> Stated:
+def read_consent(resource: Any, names: Names, purposes: tuple[str, ...] = ()) -> StatedConsent:
     """Read a Consent. ``purposes`` are what it permits for, if it names none.
 
     A root that denies shuts out whatever else is granted. If it contains permits, they are granted too.
@@ -131,7 +131,7 @@ def read_consent(resource: Any, names: Names, purposes: tuple[str, ...] = ()) ->
         error.left_out = tuple(left_out)
         raise error
     is_active = status in _TO_SIGN
-    return Stated(
+    return StatedConsent(
         patient=patient,
         performer=performer,
         call=calls.call,
@@ -142,7 +142,7 @@ def read_consent(resource: Any, names: Names, purposes: tuple[str, ...] = ()) ->
     )
 
 
-def write_consent(stated: Stated, names: Names) -> dict[str, Any]:
+def write_consent(stated: StatedConsent, names: Names) -> dict[str, Any]:
     """Write a Consent with everything that the call says."""
     call = stated.call
     patient, performer = encode_did(stated.patient), encode_did(stated.performer)

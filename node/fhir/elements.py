@@ -462,7 +462,7 @@ class _Definitions(msgspec.Struct):
     codes: dict[str, frozenset[str]]
 
 
-class _Defined(NamedTuple):
+class _ElementDefinition(NamedTuple):
     """One element of a type. ``group`` is the name in R4, which all forms of ``value[x]`` share."""
 
     group: str
@@ -472,7 +472,7 @@ class _Defined(NamedTuple):
 
 
 class _Type(NamedTuple):
-    elements: Mapping[str, _Defined]
+    elements: Mapping[str, _ElementDefinition]
     required: frozenset[str]
 
 
@@ -487,7 +487,7 @@ def definition_of(name: str) -> _Type | None:
     definitions = _definitions()
     if name not in definitions.types:
         return None
-    elements, required = dict[str, _Defined](), set[str]()
+    elements, required = dict[str, _ElementDefinition](), set[str]()
     for group, described in definitions.types[name].items():
         size, types, *codes = described.split(" ")
         if size.startswith("1"):
@@ -495,7 +495,7 @@ def definition_of(name: str) -> _Type | None:
         for each in types.split("|"):
             element = group.replace("[x]", each[0].upper() + each[1:])
             allowed = definitions.codes[codes[0]] if codes else frozenset[str]()
-            elements[element] = _Defined(group, each, size.endswith("*"), allowed)
+            elements[element] = _ElementDefinition(group, each, size.endswith("*"), allowed)
     return _Type(elements, frozenset(required))
 
 

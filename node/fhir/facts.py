@@ -141,7 +141,7 @@ NOT_STRICT = frozenset(CONFIDENTIALITY) - {"R", "V"}
 _GUESS = "it is filed as strictly as the entry that it is a part of"
 
 
-class Named(Protocol):
+class NamedResource(Protocol):
     """A resource of a file: its JSON, and what others there call it, by its ``fullUrl`` and as ``Type/id``."""
 
     @property
@@ -161,7 +161,7 @@ class Named(Protocol):
         """Its type and id; empty without an id."""
 
 
-class Filed(Named, Protocol):
+class FiledResource(NamedResource, Protocol):
     """A resource of a file, and how it would be filed alone."""
 
     @property
@@ -169,7 +169,7 @@ class Filed(Named, Protocol):
         """How it would be filed alone."""
 
 
-def file_parts(resources: Sequence[Filed]) -> list[Classification]:
+def file_parts(resources: Sequence[FiledResource]) -> list[Classification]:
     """Return how the resources of a file are filed, each with what it takes over from those that it is a part of.
 
     Every part takes over the labels, and the results of a genetic report or panel take over that category. A Binary
@@ -228,7 +228,7 @@ def _binary(part: Classification, wholes: Sequence[Classification]) -> Classific
     )
 
 
-def _wholes(resources: Sequence[Filed]) -> dict[int, set[int]]:
+def _wholes(resources: Sequence[FiledResource]) -> dict[int, set[int]]:
     """Return the places of the resources that each part belongs to, by the part's place."""
     places = {name: place for place, each in enumerate(resources) for name in (each.name, each.source) if name}
     found: dict[int, set[int]] = {}
@@ -241,7 +241,7 @@ def _wholes(resources: Sequence[Filed]) -> dict[int, set[int]]:
     return found
 
 
-def _places_named(resource: Filed, paths: Sequence[str], places: dict[str, int]) -> Iterator[int]:
+def _places_named(resource: FiledResource, paths: Sequence[str], places: dict[str, int]) -> Iterator[int]:
     """Yield the place of each entry that a resource names at one of these paths."""
     paths = [path for path in paths if path.partition(".")[0].encode() in resource.content]
     read = resource_in_xml if is_markup(resource.content) else parse_resource
@@ -258,7 +258,7 @@ def _places_named(resource: Filed, paths: Sequence[str], places: dict[str, int])
 # --- The order of entries ---------------------------------------------------------------------------------------------
 
 
-def referred_first(resources: Sequence[Named]) -> Iterator[int]:
+def referred_first(resources: Sequence[NamedResource]) -> Iterator[int]:
     """Yield the position of each resource after those that it refers to.
 
     If two refer to each other, the first one in the file names the other's record.

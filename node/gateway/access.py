@@ -30,7 +30,7 @@ from node.gateway.large_records import LargeRecord, Pieces, length_of, streamed
 from node.gateway.medicines import lacks_medicine, medicine_records, with_medicine
 from node.gateway.people import Patient, find_patient
 from node.gateway.requests import (
-    Asked,
+    FhirRequest,
     Json,
     References,
     Resource,
@@ -53,6 +53,7 @@ from node.logins.messages import (
     RECEIVED,
     VOUCHES,
     Accesses,
+    Agreement,
     CandidateRequest,
     Candidates,
     Emergency,
@@ -63,11 +64,10 @@ from node.logins.messages import (
     ReadingRequest,
     Readings,
     ReadRecord,
-    Refused,
-    Vouched,
+    RefusedRead,
     VouchRequest,
 )
-from node.member.together import Together
+from node.member.together import Batcher
 from node.views.rendering import show_time_s
 
 log = logging.getLogger("caretrace.gateway")
@@ -96,7 +96,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     years: tuple[int | None, int | None] | None = None
 
 
-async def find_record(asked: Asked, record: str) -> Record:
+async def find_record(asked: FhirRequest, record: str) -> Record:
     """Return the ledger's entry for a record that the caller may read.
 
     Raises:
@@ -106,7 +106,7 @@ async def find_record(asked: Asked, record: str) -> Record:
         return await asked.get(f"/v1/records/{quote(record, safe='')}", Record)
 
 
-async def find_candidates(asked: Asked, request: CandidateRequest) -> Candidates:
+async def find_candidates(asked: FhirRequest, request: CandidateRequest) -> Candidates:
     """Return the next records of a patient that the caller may read, and that may match a search.
 
     Raises:
@@ -117,7 +117,7 @@ async def find_candidates(asked: Asked, request: CandidateRequest) -> Candidates
 
 
 @contextmanager
-def _refused_as(asked: Asked, code: str) -> Iterator[None]:
+def _refused_as(asked: FhirRequest, code: str) -> Iterator[None]:
     """Replace the node's general refusal by one that tells the clinician what to do."""
     try:
         yield
@@ -127,12 +127,12 @@ def _refused_as(asked: Asked, code: str) -> Iterator[None]:
         raise no_consent(asked, code) from None
 
 
-def no_consent(asked: Asked, code: str, detail: str = NO_CONSENT) -> ProblemError:
+def no_consent(asked: FhirRequest, code: str, detail: str = NO_CONSENT) -> ProblemError:
     """Return the refusal for a clinician whom no consent permits something."""
     return ProblemError(403, code, detail, hint=_how_to_ask(asked))
 
 
-def _how_to_ask(asked: Asked) -> str:
+def _how_to_ask(asked: FhirRequest) -> str:
     """Tell clinicians what they can do if they may not read a record."""
     return (
         f"ask the patient: POST {asked.base}/Consent prepares a consent that they can sign. "
@@ -175,7 +175,7 @@ class Content:
 
 
 @dataclass(slots=True)
-class Opened:
+class OpenedRecords:
     """What came of opening records for a search, each by its id.
 
     Attributes:
@@ -196,9 +196,9 @@ class Reading:
 
     def __init__(self) -> None:
         """Combine the reads that one person sends at the same time."""
-        self._readings = Together[str, tuple[ReadRecord, Patient] | Refused](AT_ONCE)
+        self._readings = Batcher[str, tuple[ReadRecord, Patient] | RefusedRead](AT_ONCE)
 
-    async def content(self, asked: Asked, *, newest: bool = False) -> Content:
+    async def content(self, asked: FhirRequest, *, newest: bool = False) -> Content:
         """Return the content of the requested record, or of its newest version.
 
         Raises:
@@ -206,7 +206,7 @@ class Reading:
         """
         purpose = asked.headers.get(PURPOSE_HEADER, "")
 
-        async def send(records: Sequence[str]) -> Mapping[str, tuple[ReadRecord, Patient] | Refused]:
+        async def send(records: Sequence[str]) -> Mapping[str, tuple[ReadRecord, Patient] | RefusedRead]:
             request = ReadingRequest(records=tuple(records), purpose=purpose, newest=newest)
             found = await asked.post(READINGS, Readings, request, confirm="true")
             read = {each.permit.record: (each, _patient_in(each, found)) for each in found.read}
@@ -214,15 +214,15 @@ class Reading:
             return {**{record: read[version] for record, version in found.versions.items()}, **refused}
 
         found = await self._readings.ask((asked.token, purpose, newest), asked.id, send)
-        if isinstance(found, Refused):
+        if isinstance(found, RefusedRead):
             raise denied(asked, found)
         content = await _opened(asked, *found)
         await _confirm(asked, [content.record])
         return content
 
-    async def resources(self, asked: Asked, patient: Patient, records: Sequence[str]) -> Opened:
+    async def resources(self, asked: FhirRequest, patient: Patient, records: Sequence[str]) -> OpenedRecords:
         """Open records of one patient for a search."""
-        opened, stored = Opened(), list[tuple[Resource, ReadRecord]]()
+        opened, stored = OpenedRecords(), list[tuple[Resource, ReadRecord]]()
 
         async def take(record: str, content: Content) -> None:
             resource = await _resource_in(asked, content)
@@ -241,7 +241,7 @@ class Reading:
 
     async def _open_all(
         self,
-        asked: Asked,
+        asked: FhirRequest,
         patient: Patient,
         records: Sequence[str],
         take: Callable[[str, Content], Awaitable[None]],
@@ -266,7 +266,9 @@ class Reading:
             await _confirm(asked, received)
         return problems
 
-    async def _with_medicines(self, asked: Asked, patient: Patient, resources: Sequence[Resource]) -> list[Resource]:
+    async def _with_medicines(
+        self, asked: FhirRequest, patient: Patient, resources: Sequence[Resource]
+    ) -> list[Resource]:
         """Put Medications that are records of their own into resources. One that stays closed stays a reference."""
         medicines = dict[str, Resource]()
 
@@ -278,7 +280,7 @@ class Reading:
         await self._open_all(asked, patient, medicine_records(resources), take, newest=True)
         return [with_medicine(each, medicines) for each in resources]
 
-    async def binary(self, asked: Asked) -> Response:
+    async def binary(self, asked: FhirRequest) -> Response:
         """Return the content as it was stored, or as a Binary resource if the client asks for JSON."""
         content = await self.content(asked)
         document, media_type = await _document_of(asked, content)
@@ -298,7 +300,7 @@ class Reading:
             return Response(document, 200, headers, media_type)
         return streamed(*document, dict(Response(None, 200, headers, media_type).headers))
 
-    async def resource(self, asked: Asked) -> Response:
+    async def resource(self, asked: FhirRequest) -> Response:
         """Return a version of a resource, or else the newest: reports still refer to the first version."""
         name = asked.id if asked.version is None else (await find_to_read(asked)).record
         content = await self.content(replace(asked, id=name), newest=asked.version is None)
@@ -317,7 +319,7 @@ def version_reply(resource: Resource) -> Response:
     return reply(resource, 200, version_headers(resource["meta"]))
 
 
-async def _resource_in(asked: Asked, content: Content) -> Resource:
+async def _resource_in(asked: FhirRequest, content: Content) -> Resource:
     """Return the resource in a record; empty if it has none. A letter's document is replaced by a link to it."""
     found = await with_thread(content.data, _stored_resource, content.data)
     if attachment := _only_attachment(found):
@@ -347,7 +349,7 @@ def _unsearched(content: Content) -> frozenset[str]:
     return unsearched_kinds(resource, ()) | {str((resource or {}).get("resourceType"))}
 
 
-async def _kinds_referred_to(asked: Asked, patient: Patient, resources: Sequence[Resource]) -> dict[str, str]:
+async def _kinds_referred_to(asked: FhirRequest, patient: Patient, resources: Sequence[Resource]) -> dict[str, str]:
     """Return the FHIR types of the records that resources refer to, as far as the caller may read these."""
     records, kinds = tuple(dict.fromkeys(untyped_records(list(resources)))), dict[str, str]()
     for first in range(0, len(records), CANDIDATES_MAX):
@@ -357,7 +359,9 @@ async def _kinds_referred_to(asked: Asked, patient: Patient, resources: Sequence
     return kinds
 
 
-def _shown(asked: Asked, stored: Resource, record: ReadRecord, patient: Patient, kinds: Mapping[str, str]) -> Resource:
+def _shown(
+    asked: FhirRequest, stored: Resource, record: ReadRecord, patient: Patient, kinds: Mapping[str, str]
+) -> Resource:
     """Return a stored resource as this server shows it: with its ids, versions, patient and references."""
     meta: Json = {**next(iter(objects_in(stored, "meta")), {}), "versionId": str(record.version)}
     meta["lastUpdated"] = record.time
@@ -369,14 +373,14 @@ def _shown(asked: Asked, stored: Resource, record: ReadRecord, patient: Patient,
     return {**references.rewritten(stored), "id": record.permit.record, "meta": meta, subject: patient.reference}
 
 
-async def request_permits(asked: Asked, records: Sequence[str], purpose: str) -> dict[str, Permit | Refused]:
+async def request_permits(asked: FhirRequest, records: Sequence[str], purpose: str) -> dict[str, Permit | RefusedRead]:
     """Ask the ledger for permits to read records of one patient. Its decisions appear in the patient's trail."""
     decided = await asked.post(PERMITS, Permits, PermitRequest(records=tuple(records), purpose=purpose))
-    found: dict[str, Permit | Refused] = {each.record: each for each in decided.permits}
+    found: dict[str, Permit | RefusedRead] = {each.record: each for each in decided.permits}
     return found | {each.record: each for each in decided.refused}
 
 
-async def find_to_read(asked: Asked) -> Record:
+async def find_to_read(asked: FhirRequest) -> Record:
     """Return the ledger's entry for the record, or the version, that a read names.
 
     Raises:
@@ -390,7 +394,7 @@ async def find_to_read(asked: Asked) -> Record:
     return await _find_or_trace(asked, found.versions[version - 1])
 
 
-async def _find_or_trace(asked: Asked, record: str) -> Record:
+async def _find_or_trace(asked: FhirRequest, record: str) -> Record:
     try:
         return await find_record(asked, record)
     except ProblemError as problem:
@@ -400,7 +404,7 @@ async def _find_or_trace(asked: Asked, record: str) -> Record:
         raise
 
 
-def denied(asked: Asked, refused: Refused) -> ProblemError:
+def denied(asked: FhirRequest, refused: RefusedRead) -> ProblemError:
     """Convert a refusal of the ledger into the problem that the client gets."""
     hint = _how_to_ask(asked) if refused.code == "consent.denied" else refused.hint
     detail, wait_s = refused.detail or NO_CONSENT, refused.retry_after_s
@@ -411,7 +415,7 @@ def _patient_in(read: ReadRecord, found: Readings) -> Patient:
     return Patient(read.patient, found.patients.get(read.patient, ""))
 
 
-async def _opened(asked: Asked, read: ReadRecord, patient: Patient) -> Content:
+async def _opened(asked: FhirRequest, read: ReadRecord, patient: Patient) -> Content:
     permit = read.permit
     key, commitment = bytes.fromhex(read.key), bytes.fromhex(permit.commitment)
     try:
@@ -432,7 +436,7 @@ def _decrypt(key: bytes, sealed: bytes, commitment: bytes) -> bytes:
     return b"".join(decrypt_stream(key, (sealed,), commitment))
 
 
-async def _confirm(asked: Asked, received: Sequence[ReadRecord]) -> None:
+async def _confirm(asked: FhirRequest, received: Sequence[ReadRecord]) -> None:
     """Tell the node which records have come intact, unless it has checked that itself. It tells the ledger."""
     accesses = tuple(each.permit.access for each in received if each.permit.is_new and not each.is_confirmed)
     try:
@@ -443,7 +447,7 @@ async def _confirm(asked: Asked, received: Sequence[ReadRecord]) -> None:
         log.warning("the ledger was not told that a record has come: %s", problem)
 
 
-async def _document_of(asked: Asked, content: Content) -> tuple[bytes | tuple[Pieces, int], str]:
+async def _document_of(asked: FhirRequest, content: Content) -> tuple[bytes | tuple[Pieces, int], str]:
     """Like ``document_in``. Of a large document, return the pieces and the length."""
     if content.large is None:
         return await with_thread(content.data, document_in, content.data)
@@ -491,16 +495,16 @@ def _a(kind: object) -> str:
 _OF_REFUSED = ("patient", "practitioner", "actor_name", "actor_role", "member", "hospital", "reason", "why", "time")
 
 
-async def request_access(asked: Asked) -> Response:
+async def request_access(asked: FhirRequest) -> Response:
     """Ask the ledger for a permit to read one record. A refusal appears in the patient's trail."""
     decided = await request_permits(asked, [asked.id], asked.headers.get(PURPOSE_HEADER, ""))
     found = decided[asked.id]
-    if isinstance(found, Refused):
+    if isinstance(found, RefusedRead):
         raise denied(asked, found)
     return reply(_parameters({"access": found.access, "purpose": found.purpose}))
 
 
-async def break_the_glass(asked: Asked) -> Response:
+async def break_the_glass(asked: FhirRequest) -> Response:
     """Open an emergency: for some hours, the caller can read the patient's records without a consent."""
     patient = await _patient(asked)
     said = _said(asked, "reason", "words")
@@ -509,7 +513,7 @@ async def break_the_glass(asked: Asked) -> Response:
     return reply(_parameters({"case": opened.case}), 201)
 
 
-async def declare_treatment(asked: Asked) -> Response:
+async def declare_treatment(asked: FhirRequest) -> Response:
     """Declare or prolong this hospital's treatment of a patient."""
     body = _said(asked, "reason", "end", optional=("start",)) | {"patient": await _patient(asked)}
     done = await asked.post("/v1/treatments", Json, body)
@@ -517,13 +521,13 @@ async def declare_treatment(asked: Asked) -> Response:
     return reply(_parameters(shown), 201 if done["changed"] else 200)
 
 
-async def end_treatment(asked: Asked) -> Response:
+async def end_treatment(asked: FhirRequest) -> Response:
     """End this hospital's treatment of a patient, if there is one."""
     done = await asked.post("/v1/treatments/end", Json, {"patient": await _patient(asked)})
     return reply(_parameters({"status": "ended" if done["changed"] else "none"}))
 
 
-async def _patient(asked: Asked) -> str:
+async def _patient(asked: FhirRequest) -> str:
     """Return the DID of the Patient in the path."""
     found = await find_patient(asked, id=asked.id)
     if found is None:
@@ -531,27 +535,27 @@ async def _patient(asked: Asked) -> str:
     return found.patient
 
 
-async def refused_emergency(asked: Asked) -> Response:
+async def refused_emergency(asked: FhirRequest) -> Response:
     """Show who needs a second hospital for an emergency, about whom, and why."""
     return reply(_parameters(await _refused(asked)))
 
 
-async def vouch(asked: Asked) -> Response:
+async def vouch(asked: FhirRequest) -> Response:
     """Agree to an emergency at another hospital, by the number of its refusal."""
     refused = await _refused(asked)
     request = VouchRequest(patient=refused["patient"], practitioner=refused["practitioner"])
-    vouched = await asked.post(VOUCHES, Vouched, request)
+    vouched = await asked.post(VOUCHES, Agreement, request)
     return reply(_parameters(refused | {"until": show_time_s(vouched.until_s)}), 201)
 
 
-async def _refused(asked: Asked) -> dict[str, str]:
+async def _refused(asked: FhirRequest) -> dict[str, str]:
     # Only letters and digits reach the path. The node says what else is wrong with the number.
     number = "".join(filter(str.isalnum, _said(asked, "number")["number"])) or "-"
     found = await asked.get(f"/v1/refused-emergencies/{quote(number[:128])}", Json)
     return {name: str(found[name]) for name in _OF_REFUSED if found.get(name)}
 
 
-def _said(asked: Asked, *names: str, optional: tuple[str, ...] = ()) -> dict[str, str]:
+def _said(asked: FhirRequest, *names: str, optional: tuple[str, ...] = ()) -> dict[str, str]:
     """Return the parameters of an operation. All of ``names`` are required, and unknown ones are refused."""
     found = dict[str, str]()
     for each in objects_in(read_resource(asked.body, "Parameters"), "parameter"):

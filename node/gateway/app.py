@@ -36,7 +36,7 @@ from node.gateway.large_records import LargeRecords
 from node.gateway.own_log import has_only_events, take_events
 from node.gateway.people import create_patient, read_patient, search_patients, update_patient
 from node.gateway.record import store_record, transact
-from node.gateway.requests import FORM, Asked, Search, check_format, read_search, reply
+from node.gateway.requests import FORM, FhirRequest, Search, check_format, read_search, reply
 from node.gateway.searches import RecordSearches
 from node.gateway.staff_pages import StaffPages
 from node.gateway.supported import (
@@ -47,7 +47,7 @@ from node.gateway.supported import (
     TRANSACTION,
     Interaction,
     NotSupportedError,
-    Wanted,
+    RequestTarget,
     capabilities,
     check_sent,
     is_offered,
@@ -56,7 +56,7 @@ from node.gateway.supported import (
 from node.gateway.token_socket import TokenSocket
 from node.gateway.trail import read_event, search_events
 from node.logins.messages import CONFIGURATION, NAMED_SCOPES, TOKEN, WHO, Configuration, Who
-from node.member.together import Together
+from node.member.together import Batcher
 from node.views.rendering import show_time_ms
 
 log = logging.getLogger("caretrace.gateway")
@@ -66,9 +66,9 @@ HOLDERS_S = 30
 """How long the gateway remembers whose a token is, for requests in which the node checks the token again."""
 REQUESTS_MAX = 512
 BODY_BYTES_MAX = 64 << 20
-_NEW_EVENTS = Wanted("AuditEvent", "create")
+_NEW_EVENTS = RequestTarget("AuditEvent", "create")
 
-Handler = Callable[[Asked], Awaitable[Response]]
+Handler = Callable[[FhirRequest], Awaitable[Response]]
 
 _RESOURCES = Body("application/fhir+json", BODY_BYTES_MAX)
 _PARAMETERS = OPTIONAL.up_to(1 << 20)
@@ -134,18 +134,18 @@ class Gateway(Entrance):
         self._node = node
         self._wall_ms = wall_ms
         self._folder = folder
-        self._who = Together[str, Who]()
+        self._who = Batcher[str, Who]()
         self._holders: dict[str, Who] = {}
         self._holders_since_ms = 0
         self._about: tuple[Configuration, int] | None = None
         self._gate = Gate(self._answer, self, {ProblemError: self._answer_error, Exception: self._answer_error})
         for kind, supported in SUPPORTED.items():
             for interaction in supported.interactions:
-                self._route_of(Wanted(kind, interaction))
+                self._route_of(RequestTarget(kind, interaction))
             for name, operation in supported.operations.items():
-                self._route_of(Wanted(kind, "read", "" if operation.is_of_type else "id", name))
+                self._route_of(RequestTarget(kind, "read", "" if operation.is_of_type else "id", name))
 
-    def _route_of(self, wanted: Wanted) -> Route:
+    def _route_of(self, wanted: RequestTarget) -> Route:
         if wanted.kind == TRANSACTION:
             names = ["POST /fhir"]
         elif wanted.operation:
@@ -209,7 +209,7 @@ class Gateway(Entrance):
             _require_permitted(who, scope["wanted"])
         yield
 
-    async def _holder(self, token: str, wanted: Wanted) -> Who:
+    async def _holder(self, token: str, wanted: RequestTarget) -> Who:
         """Return whose a token is. Reading or storing one record takes the token to the node anyway."""
         now_ms = self._wall_ms()
         if not 0 <= now_ms - self._holders_since_ms < HOLDERS_S * 1000:
@@ -274,7 +274,7 @@ class Gateway(Entrance):
             wanted = _NEW_EVENTS  # A Bundle of AuditEvents is not a transaction of records.
             _require_permitted(scope["holder"], wanted)
         check_sent(request.headers, takes_xml=wanted == _NEW_EVENTS)
-        asked = Asked(
+        asked = FhirRequest(
             node=self._node,
             about=scope["about"],
             base=scope["base"],
@@ -308,7 +308,7 @@ class Gateway(Entrance):
         return reply(capabilities(*said, registers_together=about.registers_together))
 
 
-def _require_permitted(who: Who, wanted: Wanted) -> None:
+def _require_permitted(who: Who, wanted: RequestTarget) -> None:
     """Check a caller's scopes and role. SMART lets every login read its own Practitioner."""
     if wanted.kind == "Practitioner":
         return
@@ -342,7 +342,7 @@ def _check_accepted(request: Request, *, is_document: bool) -> None:
         raise ProblemError(406, "http.not_acceptable", detail)
 
 
-def _search(request: Request, wanted: Wanted, body: bytes) -> Search:
+def _search(request: Request, wanted: RequestTarget, body: bytes) -> Search:
     """Read the parameters in the URL. A search by POST also has parameters in its body."""
     query = request.url.query
     if wanted.interaction == "search-type":
@@ -436,7 +436,7 @@ def _smart_configuration(about: Configuration, *, for_programs: bool) -> dict[st
     )
 
 
-async def _read_practitioner(asked: Asked) -> Response:
+async def _read_practitioner(asked: FhirRequest) -> Response:
     """Return the Practitioner that the caller's token names in ``fhirUser``. The gateway knows no others."""
     if not asked.who.is_person or asked.who.fhir_user.rpartition("/")[2] != asked.id:
         raise ProblemError(404, "practitioner.unknown", "only the Practitioner of your own login (fhirUser) is here")

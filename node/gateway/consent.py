@@ -16,13 +16,13 @@ from starlette.responses import Response
 from caretrace.keys.did import parse_did
 from caretrace.protocol.consent import ALWAYS, Grant
 from node.api.replies import ProblemError
-from node.fhir.consent import Stated, complete_draft, read_consent
+from node.fhir.consent import StatedConsent, complete_draft, read_consent
 from node.fhir.elements import FhirError, Names
 from node.fhir.search import PAGE
 from node.gateway.people import Patient, patient_of, searched_patient
 from node.gateway.record import IF_NONE_EXIST
 from node.gateway.requests import (
-    Asked,
+    FhirRequest,
     Json,
     Resource,
     created,
@@ -32,7 +32,7 @@ from node.gateway.requests import (
     reply,
     searchset,
 )
-from node.logins.messages import CONSENT_REQUESTS, ENROLMENT, ConsentRequest, Enrolment, Requested
+from node.logins.messages import CONSENT_REQUESTS, ENROLMENT, ConsentRequest, ConsentRequestId, Enrolment
 from node.views.rendering import show_time_ms, show_time_s
 from storage.sqlite import FileSchema
 
@@ -121,7 +121,7 @@ class Consents:
         """Store new drafts in ``drafts``."""
         self._drafts = drafts
 
-    async def create(self, asked: Asked) -> Response:
+    async def create(self, asked: FhirRequest) -> Response:
         """Store a draft for the patient to sign, if the ledger can enforce all of it, and ask them on their page."""
         if IF_NONE_EXIST in asked.headers:
             detail = "a Consent cannot have a condition: each one is a new draft"
@@ -150,7 +150,7 @@ class Consents:
         shown, headers = await _shown(asked, draft)
         return created(asked, shown | {"patient": patient.reference}, 201, headers)
 
-    async def read(self, asked: Asked) -> Response:
+    async def read(self, asked: FhirRequest) -> Response:
         """Return a draft, or a consent on the ledger."""
         if not asked.id.startswith(DRAFT_PREFIX):
             return reply(await asked.get(f"/fhir/Consent/{quote(asked.id, safe='')}", Json))
@@ -160,7 +160,7 @@ class Consents:
         shown, headers = await _shown(asked, draft)
         return reply(shown, 200, headers)
 
-    async def search(self, asked: Asked) -> Response:
+    async def search(self, asked: FhirRequest) -> Response:
         """Find a patient's consents: first the drafts, then those on the ledger, newest first."""
         search = asked.search
         patient = await searched_patient(asked, "patient")
@@ -187,7 +187,7 @@ class Consents:
         return reply(searchset(asked.base, search, shown, following, total if search.wants_total else None, page))
 
 
-async def _ask_patient(asked: Asked, patient: Patient, stated: Stated) -> Json:
+async def _ask_patient(asked: FhirRequest, patient: Patient, stated: StatedConsent) -> Json:
     """Ask the patient on their page, if the draft fits a request. Return the tag that says whether they were asked.
 
     Raises:
@@ -207,7 +207,7 @@ async def _ask_patient(asked: Asked, patient: Patient, stated: Stated) -> Json:
         words=f"Sent from the software of {asked.about.member} by {user}"[:200],
     )
     try:
-        return _sent_tag((await asked.post(CONSENT_REQUESTS, Requested, request)).request, "open")
+        return _sent_tag((await asked.post(CONSENT_REQUESTS, ConsentRequestId, request)).request, "open")
     except ProblemError as problem:
         if problem.status not in (403, 404):
             raise
@@ -220,7 +220,7 @@ async def _ask_patient(asked: Asked, patient: Patient, stated: Stated) -> Json:
         return _unsent_tag(f"{problem.code}: {problem.detail}")
 
 
-def _why_no_request(asked: Asked, did: str, stated: Stated) -> str:
+def _why_no_request(asked: FhirRequest, did: str, stated: StatedConsent) -> str:
     """Say why a request cannot stand for a draft; empty if it can. It may ask for less than the draft, never more."""
     call, member = stated.call, asked.about.member
     if not isinstance(call, Grant) or stated.exclusion:
@@ -252,7 +252,7 @@ def _unsent_tag(reason: str) -> Json:
     return {"system": _REQUEST, "code": "not-sent", "display": f"{reason}; give the patient this draft as a file"}
 
 
-async def _shown(asked: Asked, draft: Resource) -> tuple[Resource, dict[str, str]]:
+async def _shown(asked: FhirRequest, draft: Resource) -> tuple[Resource, dict[str, str]]:
     """Return a stored draft with a narrative that says whether the patient was asked, and a header that says the same.
 
     The tag itself is left out: ``consent import`` would refuse it. Only the clinician who asked sees the answer.
@@ -274,7 +274,7 @@ async def _shown(asked: Asked, draft: Resource) -> tuple[Resource, dict[str, str
     return shown if is_written else shown | {"text": narrative}, {REQUEST_HEADER: state}
 
 
-async def _on_ledger(asked: Asked, patient: Patient, statuses: str, count: int) -> Json:
+async def _on_ledger(asked: FhirRequest, patient: Patient, statuses: str, count: int) -> Json:
     query = {"patient:identifier": patient.patient, "status": statuses, "_count": count, PAGE: asked.search.page}
     return await asked.get("/fhir/Consent", Json, **query)
 
@@ -285,7 +285,7 @@ def next_page(bundle: Json) -> str:
     return dict(parse_qsl(urlsplit(links[0]).query)).get(PAGE, "") if links else ""
 
 
-async def _with_caller(asked: Asked, draft: Resource) -> Resource:
+async def _with_caller(asked: FhirRequest, draft: Resource) -> Resource:
     """Replace references to the caller's own Practitioner resource by the caller's DID."""
     own = asked.who.fhir_user.rpartition("Practitioner/")[2]
     is_named = bool(own) and f"Practitioner/{own}" in str(draft.get("provision"))

@@ -15,7 +15,7 @@ from node.access_log.intake import (
 from node.api.replies import ProblemError, words_of
 from node.fhir.elements import operation_outcome
 from node.fhir.file_formats import as_utf8
-from node.gateway.requests import Asked, Json, information, reply
+from node.gateway.requests import FhirRequest, Json, information, reply
 from node.gateway.token_socket import decoded, refusal
 
 _REFUSED = "log.event_refused"
@@ -52,7 +52,7 @@ def has_only_events(body: bytes, media_type: str) -> bool:
     return {each.resource.resource_type for each in entries} == {"AuditEvent"}
 
 
-async def take_events(asked: Asked) -> Response:
+async def take_events(asked: FhirRequest) -> Response:
     """Add one AuditEvent, a Bundle or NDJSON to the access log. Only a transaction is refused as a whole."""
     if asked.who.is_person:
         raise ProblemError(403, "token.scope", "only a program with the scope system/AuditEvent.c may send events")

@@ -17,7 +17,7 @@ from node.api.replies import ProblemError
 from node.fhir.elements import URI_SYSTEM
 from node.fhir.people import merged_ids, merged_numbers, merged_with, same_people, shared_numbers, trait_elements
 from node.gateway.requests import (
-    Asked,
+    FhirRequest,
     Json,
     Resource,
     created,
@@ -70,7 +70,7 @@ class Patient(msgspec.Struct, frozen=True):
         }
 
 
-class _Moved(msgspec.Struct, frozen=True):
+class _NumberMove(msgspec.Struct, frozen=True):
     """What happened to the records of a number that was moved."""
 
     moved: tuple[Json, ...] = ()
@@ -79,7 +79,7 @@ class _Moved(msgspec.Struct, frozen=True):
     undecided: tuple[str, ...] = ()
 
 
-async def find_patient(asked: Asked, **known_by: str | Sequence[str]) -> Patient | None:
+async def find_patient(asked: FhirRequest, **known_by: str | Sequence[str]) -> Patient | None:
     """Return a patient of this hospital by ``number``, ``id`` or ``patient`` (a DID); None if they are unknown here."""
     try:
         return await asked.get(_NUMBERS, Patient, **known_by)
@@ -89,7 +89,7 @@ async def find_patient(asked: Asked, **known_by: str | Sequence[str]) -> Patient
         raise
 
 
-async def patient_of(asked: Asked, named: Any) -> Patient:
+async def patient_of(asked: FhirRequest, named: Any) -> Patient:
     """Return the patient that a Reference names by a Patient of this server, a number of this hospital, or a DID.
 
     Raises:
@@ -102,7 +102,7 @@ async def patient_of(asked: Asked, named: Any) -> Patient:
     return found.named(found.numbers) if found.id and found.id in text and not by_number.named_by else by_number
 
 
-async def _patient_of(asked: Asked, reference: Resource) -> Patient:
+async def _patient_of(asked: FhirRequest, reference: Resource) -> Patient:
     numbers, text = identifiers_of(reference), reference.get("reference")
     if not isinstance(text, str):
         if not numbers:
@@ -119,7 +119,7 @@ async def _patient_of(asked: Asked, reference: Resource) -> Patient:
     return found
 
 
-async def _patient_with(asked: Asked, numbers: Sequence[str]) -> Patient:
+async def _patient_with(asked: FhirRequest, numbers: Sequence[str]) -> Patient:
     """Return the patient with these identifiers. This hospital may know only some of them.
 
     Raises:
@@ -135,7 +135,7 @@ async def _patient_with(asked: Asked, numbers: Sequence[str]) -> Patient:
     return _known(known[-1] if known else None, ", ".join(numbers))
 
 
-async def searched_patient(asked: Asked, *names: str) -> Patient | None:
+async def searched_patient(asked: FhirRequest, *names: str) -> Patient | None:
     """Return the patient that a search names in one of these parameters; None if it names none."""
     found = asked.search.person(*names)
     if found is None:
@@ -144,7 +144,7 @@ async def searched_patient(asked: Asked, *names: str) -> Patient | None:
     return await (_by_number(asked, value) if how else _by_reference(asked, value))
 
 
-async def _identified(asked: Asked, number: str) -> str | None:
+async def _identified(asked: FhirRequest, number: str) -> str | None:
     """Return the DID that an identifier stands for; None if this hospital does not know it."""
     if did := did_in([number]):
         return did
@@ -153,11 +153,11 @@ async def _identified(asked: Asked, number: str) -> str | None:
     return found.patient if found else None
 
 
-async def _by_reference(asked: Asked, text: str) -> Patient:
+async def _by_reference(asked: FhirRequest, text: str) -> Patient:
     return _known(await _find_referenced(asked, text), text)
 
 
-async def _find_referenced(asked: Asked, text: str) -> Patient | None:
+async def _find_referenced(asked: FhirRequest, text: str) -> Patient | None:
     if is_did(text):
         return await _by_did(asked, text)
     # The server has two addresses, one for people and one for programs.
@@ -169,13 +169,13 @@ async def _find_referenced(asked: Asked, text: str) -> Patient | None:
     return await find_patient(asked, id=found[1]) if found else None
 
 
-async def _by_number(asked: Asked, number: str) -> Patient:
+async def _by_number(asked: FhirRequest, number: str) -> Patient:
     if did := did_in([number]):
         return await _by_did(asked, did)
     return _known(await find_patient(asked, number=_with_system(number)), number)
 
 
-async def _by_did(asked: Asked, did: str) -> Patient:
+async def _by_did(asked: FhirRequest, did: str) -> Patient:
     return await find_patient(asked, patient=did) or Patient(did)
 
 
@@ -195,14 +195,14 @@ def _known(found: Patient | None, said: str) -> Patient:
     return found
 
 
-async def create_patient(asked: Asked) -> Response:
+async def create_patient(asked: FhirRequest) -> Response:
     """Store which DID a number of this hospital belongs to."""
     resource = read_resource(asked.body, "Patient")
     _require_number_and_did(resource)
     return created(asked, (await _identify(asked, [resource], may_link=True)).resource, 201)
 
 
-async def update_patient(asked: Asked) -> Response:
+async def update_patient(asked: FhirRequest) -> Response:
     """Store the numbers of a Patient. If the number in the condition has another DID, move it and its records."""
     resource = read_resource(asked.body, "Patient")
     numbers = identifiers_of(resource)
@@ -216,7 +216,7 @@ async def update_patient(asked: Asked) -> Response:
     elif asked.id:
         resource = resource | {"identifier": [*objects_in(resource, "identifier"), *known.resource["identifier"][-1:]]}
     is_move = bool(known and did and did != known.patient)
-    moved = _Moved()
+    moved = _NumberMove()
     # Also if the DID is right already: an earlier request may have moved the number, but not all of its records.
     if known and did and _without_did([number]) and not asked.id and (is_move or not asked.who.is_person):
         moved = await _move(asked, did, await _moving_numbers(asked, known, did, [number, *numbers]))
@@ -230,7 +230,7 @@ async def update_patient(asked: Asked) -> Response:
     return created(asked, patient.resource, 200 if known else 201, headers)
 
 
-def _condition(asked: Asked, numbers: Sequence[str]) -> str:
+def _condition(asked: FhirRequest, numbers: Sequence[str]) -> str:
     """Return the identifier in the condition of an update. The Patient must have it too."""
     named = asked.search.any_of("identifier")
     if len(named) != 1 or named[0] not in numbers:
@@ -239,7 +239,7 @@ def _condition(asked: Asked, numbers: Sequence[str]) -> str:
     return named[0]
 
 
-async def _moving_numbers(asked: Asked, known: Patient, did: str, numbers: Sequence[str]) -> list[str]:
+async def _moving_numbers(asked: FhirRequest, known: Patient, did: str, numbers: Sequence[str]) -> list[str]:
     """Return those of a Patient's numbers that belong to the patient who is known by the first one."""
     owners = {each: await _identified(asked, each) for each in _without_did(numbers)}
     if {*owners.values()} - {None, known.patient, did}:
@@ -248,12 +248,12 @@ async def _moving_numbers(asked: Asked, known: Patient, did: str, numbers: Seque
     return [each for each, owner in owners.items() if owner == known.patient]
 
 
-async def _move(asked: Asked, did: str, numbers: Sequence[str]) -> _Moved:
+async def _move(asked: FhirRequest, did: str, numbers: Sequence[str]) -> _NumberMove:
     """Give numbers to a patient, and wait until the records that came by them have moved."""
     reason = asked.headers.get(_REASON, "").strip() or "the Patient was updated with another DID"
     wish, moved = {"numbers": numbers, "patient": did, "reason": reason, "only": True}, list[Json]()
     while True:
-        page = await asked.post(f"{_NUMBERS}/moves", _Moved, wish)
+        page = await asked.post(f"{_NUMBERS}/moves", _NumberMove, wish)
         moved += page.moved
         if not page.left:
             return msgspec.structs.replace(page, moved=tuple(moved))
@@ -267,7 +267,7 @@ def _require_number_and_did(resource: Resource) -> None:
         raise ProblemError(422, "patient.unknown", detail, field="identifier")
 
 
-async def patients_of_entries(asked: Asked, entries: Sequence[tuple[Resource, Sequence[str]]]) -> list[Patient]:
+async def patients_of_entries(asked: FhirRequest, entries: Sequence[tuple[Resource, Sequence[str]]]) -> list[Patient]:
     """Return the patient of each Patient in a Bundle, which is given with its addresses. Merged ones are one person.
 
     Raises:
@@ -280,7 +280,7 @@ async def patients_of_entries(asked: Asked, entries: Sequence[tuple[Resource, Se
     return [found[place] for place in range(len(entries))]
 
 
-async def _identify(asked: Asked, people: Sequence[Resource], *, may_link: bool) -> Patient:
+async def _identify(asked: FhirRequest, people: Sequence[Resource], *, may_link: bool) -> Patient:
     """Return the patient that Patient resources are about, and store what is new of them.
 
     New numbers are stored only beside a DID or after a merge. The DID confirms them: the patient has shown it.
@@ -321,7 +321,7 @@ async def _identify(asked: Asked, people: Sequence[Resource], *, may_link: bool)
     return patient
 
 
-async def _compare(asked: Asked, people: Sequence[Resource], **query: object) -> Json:
+async def _compare(asked: FhirRequest, people: Sequence[Resource], **query: object) -> Json:
     """Let the node compare names and birth dates with those that it knows. Only with ``keep`` can they be confirmed."""
     body = {"people": [trait_elements(each) for each in people], "same_person": _is_confirmed(asked)}
     try:
@@ -333,7 +333,7 @@ async def _compare(asked: Asked, people: Sequence[Resource], **query: object) ->
         raise ProblemError(409, problem.code, problem.detail, field="identifier", hint=hint) from None
 
 
-def _is_confirmed(asked: Asked) -> bool:
+def _is_confirmed(asked: FhirRequest) -> bool:
     return asked.headers.get(_CONFIRM, "").strip().lower() == "true"
 
 
@@ -341,7 +341,7 @@ def _without_did(numbers: Sequence[str]) -> list[str]:
     return [number for number in dict.fromkeys(numbers) if did_in([number]) is None]
 
 
-async def _require_registered(asked: Asked, did: str) -> None:
+async def _require_registered(asked: FhirRequest, did: str) -> None:
     try:
         person = await asked.get(f"/v1/people/{quote(did)}", Json)
     except ProblemError as problem:
@@ -353,7 +353,7 @@ async def _require_registered(asked: Asked, did: str) -> None:
         raise ProblemError(422, "identity.not_patient", f"{did} is not a patient", field="identifier")
 
 
-async def read_patient(asked: Asked) -> Response:
+async def read_patient(asked: FhirRequest) -> Response:
     """Return a Patient resource."""
     found = await find_patient(asked, id=asked.id)
     if found is None:
@@ -361,7 +361,7 @@ async def read_patient(asked: Asked) -> Response:
     return reply(found.resource)
 
 
-async def search_patients(asked: Asked) -> Response:
+async def search_patients(asked: FhirRequest) -> Response:
     """Find patients by their numbers, or by the ids of the resources."""
     numbers, ids = asked.search.any_of("identifier"), asked.search.any_of("_id")
     if not numbers and not ids:
@@ -373,6 +373,6 @@ async def search_patients(asked: Asked) -> Response:
     return reply(searchset(asked.base, asked.search, shown, total=len(found)))
 
 
-async def _find_identified(asked: Asked, number: str) -> Patient | None:
+async def _find_identified(asked: FhirRequest, number: str) -> Patient | None:
     did = did_in([number])
     return await find_patient(asked, **({"patient": did} if did else {"number": _with_system(number)}))

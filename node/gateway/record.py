@@ -28,7 +28,14 @@ from node.api.replies import (
     hint_of,
 )
 from node.fhir.bundles import PART_TYPES, BundleEntry, bundle_labels, insert_parts
-from node.fhir.classification import NOT_COMPARED, PEOPLE_AND_PLACES, Classification, Stated, classify, is_about_unread
+from node.fhir.classification import (
+    NOT_COMPARED,
+    PEOPLE_AND_PLACES,
+    Classification,
+    StatedFacts,
+    classify,
+    is_about_unread,
+)
 from node.fhir.elements import URI_SYSTEM, FhirError
 from node.fhir.facts import RECORD_URN, facts_of, file_parts, referred_first
 from node.fhir.file_formats import parse_resource
@@ -38,7 +45,7 @@ from node.gateway.people import Patient, patient_of, patients_of_entries
 from node.gateway.requests import (
     COMMA,
     RECORD_ID,
-    Asked,
+    FhirRequest,
     Json,
     Resource,
     checked,
@@ -174,7 +181,7 @@ _RESULTS = {
 }
 
 
-class Deposited(msgspec.Struct, frozen=True, kw_only=True):
+class DepositResult(msgspec.Struct, frozen=True, kw_only=True):
     """What the node has done with a resource. Without a ``transaction``, it has stored nothing.
 
     ``record`` is the id of the version, ``first`` that of the first one, and ``amends`` that of the replaced one.
@@ -245,8 +252,8 @@ class RefusedResourceError(ProblemError):
         return reply(outcome, self.status, {"retry-after": str(self.retry_after_s)} if self.retry_after_s else None)
 
 
-class _Together(msgspec.Struct, frozen=True):
-    records: list[Deposited]
+class _DepositResults(msgspec.Struct, frozen=True):
+    records: list[DepositResult]
 
 
 class _Pairings(msgspec.Struct, frozen=True):
@@ -273,13 +280,13 @@ class Draft:
         """The resource's type."""
         return str(self.resource["resourceType"])
 
-    def warning(self, made: Deposited) -> str:
+    def warning(self, made: DepositResult) -> str:
         """Say that a document is missing, was not looked into, or was not compared with its patient; else nothing."""
         missing = ["the document itself is missing: send it in attachment.data"] if self.filed.missing else []
         uncompared = [NOT_COMPARED] if NOT_COMPARED in made.guesses else []
         return "; ".join((*missing, *filter(is_about_unread, self.filed.guesses), *uncompared))
 
-    def words(self, made: Deposited) -> str:
+    def words(self, made: DepositResult) -> str:
         """Say what was done with it."""
         return "; ".join(filter(None, (made.words(self.kind), self.warning(made))))
 
@@ -305,7 +312,7 @@ class Draft:
             pairing=self.pairing,
         )
 
-    def answered(self, made: Deposited) -> tuple[int, str, str]:
+    def answered(self, made: DepositResult) -> tuple[int, str, str]:
         """Return the status of the answer, the resource's id, and the address of its version.
 
         An update keeps the id. Only documents have an id for each version, as a correction by POST has.
@@ -317,7 +324,7 @@ class Draft:
         return 201 if is_created else 200, name, f"{self.kind}/{name}/_history/{made.version}"
 
 
-async def store_record(asked: Asked) -> Response:
+async def store_record(asked: FhirRequest) -> Response:
     """Create or update a record of the resource's patient, and answer once the ledger has registered it."""
     (resource,) = await with_thread(asked.body, lambda: checked({asked.kind: read_resource(asked.body, asked.kind)}))
     if asked.interaction == "update":
@@ -343,7 +350,7 @@ async def store_record(asked: Asked) -> Response:
     return created(asked, kept, status, headers, draft.words(made))
 
 
-async def _deposit_as_new(asked: Asked, draft: Draft) -> Deposited:
+async def _deposit_as_new(asked: FhirRequest, draft: Draft) -> DepositResult:
     """Store a resource as a record of its own. An update that clearly names its record still replaces that."""
     if draft.write.put:
         try:
@@ -354,7 +361,7 @@ async def _deposit_as_new(asked: Asked, draft: Draft) -> Deposited:
     return await _deposit_one(asked, replace(draft, write=draft.write._replace(is_new=True)))
 
 
-async def _check_id(asked: Asked, draft: Draft) -> None:
+async def _check_id(asked: FhirRequest, draft: Draft) -> None:
     """Check that a conditional update finds the record whose id its resource has, if that is an id of this server.
 
     Raises:
@@ -369,7 +376,7 @@ async def _check_id(asked: Asked, draft: Draft) -> None:
         raise ProblemError(400, "fhir.invalid", detail, field=f"{draft.path or draft.kind}.id")
 
 
-def _names_of(asked: Asked, patient: Patient, entries: Mapping[str, str] | None = None) -> PatientNames:
+def _names_of(asked: FhirRequest, patient: Patient, entries: Mapping[str, str] | None = None) -> PatientNames:
     """Return all names that a resource may use for its patient; ``entries`` is the rest of its Bundle."""
     numbers = {(system, value) for system, _, value in (number.rpartition("|") for number in patient.numbers)}
     ids = frozenset({patient.id}) if patient.id else frozenset[str]()
@@ -378,7 +385,12 @@ def _names_of(asked: Asked, patient: Patient, entries: Mapping[str, str] | None 
 
 
 def _drafted(
-    asked: Asked, resource: Resource, patient: Patient, names: PatientNames, write: Write, labels: tuple[str, ...] = ()
+    asked: FhirRequest,
+    resource: Resource,
+    patient: Patient,
+    names: PatientNames,
+    write: Write,
+    labels: tuple[str, ...] = (),
 ) -> Draft:
     """Check that a resource can be stored, and decide how it is filed. This blocks, because it also reads letters.
 
@@ -394,14 +406,14 @@ def _drafted(
         written["contained"] = with_references(resource["contained"], {called: person})
     try:
         filed = classify(
-            written, names, datetime.fromtimestamp(asked.now_ms / 1000, UTC).year + 1, Stated(labels=labels)
+            written, names, datetime.fromtimestamp(asked.now_ms / 1000, UTC).year + 1, StatedFacts(labels=labels)
         )
     except FhirError as error:
         raise ProblemError(422, error.code, str(error), field=error.field) from None
     return Draft(resource=written, patient=patient, filed=filed, write=write)
 
 
-async def _deposit_one(asked: Asked, draft: Draft, wait_s: int | None = None) -> Deposited:
+async def _deposit_one(asked: FhirRequest, draft: Draft, wait_s: int | None = None) -> DepositResult:
     """Send a resource of any size to the node, which waits up to ``wait_s`` for the ledger.
 
     Raises:
@@ -410,10 +422,12 @@ async def _deposit_one(asked: Asked, draft: Draft, wait_s: int | None = None) ->
     stated = msgspec.structs.asdict(replace(draft, pairing=None).stated())
     query: Json = {name: "true" if value is True else value for name, value in stated.items() if value}
     query |= {"patient": draft.patient.patient, "once": "true", "wait": wait_s}
-    return decoded(await _send(asked, [draft], query, query.pop("content"), OCTETS), Deposited)
+    return decoded(await _send(asked, [draft], query, query.pop("content"), OCTETS), DepositResult)
 
 
-async def _deposit_together(asked: Asked, drafts: Mapping[str, Draft], *, is_dry: bool = False) -> Sequence[Deposited]:
+async def _deposit_together(
+    asked: FhirRequest, drafts: Mapping[str, Draft], *, is_dry: bool = False
+) -> Sequence[DepositResult]:
     """Send resources of one patient to the node together. Later ones refer to earlier ones by the keys of ``drafts``.
 
     The node decides about all of them before it stores any. With ``is_dry`` it only decides.
@@ -424,10 +438,10 @@ async def _deposit_together(asked: Asked, drafts: Mapping[str, Draft], *, is_dry
     listed = list(drafts.values())
     query = {"patient": listed[0].patient.patient, "several": "true", "dry_run": "true" if is_dry else None}
     body = msgspec.msgpack.encode([draft.stated(name) for name, draft in drafts.items()])
-    return decoded(await _send(asked, listed, query, body, MSGPACK), _Together).records
+    return decoded(await _send(asked, listed, query, body, MSGPACK), _DepositResults).records
 
 
-async def _send(asked: Asked, drafts: Sequence[Draft], query: Query, body: bytes, media_type: str) -> Answer:
+async def _send(asked: FhirRequest, drafts: Sequence[Draft], query: Query, body: bytes, media_type: str) -> Answer:
     query = {**query, "number": list(drafts[0].patient.named_by)}
     at_once = AT_ONCE_MAX if asked.who.is_person else WRITES_AT_ONCE_MAX
     answer = await asked.node.send(asked.token, "POST", "/v1/records", query, body, media_type, at_once=at_once)
@@ -440,7 +454,7 @@ async def _send(asked: Asked, drafts: Sequence[Draft], query: Query, body: bytes
     raise RefusedResourceError(problem, drafts[facts.entry], facts.candidates)
 
 
-async def _await_commit(asked: Asked, made: Deposited) -> None:
+async def _await_commit(asked: FhirRequest, made: DepositResult) -> None:
     """Wait until the ledger has registered a record.
 
     Raises:
@@ -507,14 +521,14 @@ class _Part:
     filed: Classification
 
 
-class _Stored(NamedTuple):
+class _StoredEntries(NamedTuple):
     """The responses to entries by their positions, and the records that the ledger still has to register."""
 
     responses: dict[int, Json]
-    made: Sequence[Deposited] = ()
+    made: Sequence[DepositResult] = ()
 
 
-async def transact(asked: Asked) -> Response:
+async def transact(asked: FhirRequest) -> Response:
     """Store the resources of a transaction or a batch, and answer once the ledger has registered them."""
     # A large Bundle takes seconds. Use threads, so that others get their answers meanwhile.
     kind, listed, labels = await trio.to_thread.run_sync(_read_bundle, asked.body)
@@ -528,9 +542,9 @@ async def transact(asked: Asked) -> Response:
     return reply({"resourceType": "Bundle", "type": f"{kind}-response", "entry": shown})
 
 
-async def _batch(asked: Asked, listed: Mapping[int, object], labels: tuple[str, ...]) -> dict[int, Json]:
+async def _batch(asked: FhirRequest, listed: Mapping[int, object], labels: tuple[str, ...]) -> dict[int, Json]:
     """Store each entry by itself. All are sent before the first is awaited, so that they share blocks."""
-    sent, responses = dict[int, _Stored](), dict[int, Json]()
+    sent, responses = dict[int, _StoredEntries](), dict[int, Json]()
     for place, entry in listed.items():
         try:
             sent[place] = await _store_entries(asked, {place: entry}, labels)
@@ -553,12 +567,12 @@ def _status(code: int) -> str:
     return f"{code} {HTTPStatus(code).phrase}"
 
 
-async def _await_commits(asked: Asked, stored: _Stored) -> None:
+async def _await_commits(asked: FhirRequest, stored: _StoredEntries) -> None:
     for each in {each.transaction: each for each in stored.made}.values():
         await _await_commit(asked, each)
 
 
-async def _store_entries(asked: Asked, sent: Mapping[int, object], labels: tuple[str, ...]) -> _Stored:
+async def _store_entries(asked: FhirRequest, sent: Mapping[int, object], labels: tuple[str, ...]) -> _StoredEntries:
     """Check entries as a whole, and send them to the node. ``labels`` are those of the Bundle."""
     entries, documents = await trio.to_thread.run_sync(lambda: _with_parts(_read_entries(asked, sent)))
     listed = [entry for entry in entries if entry.kind == "Patient"]
@@ -579,7 +593,7 @@ async def _store_entries(asked: Asked, sent: Mapping[int, object], labels: tuple
     if len(groups) > 1:
         drafts |= await _paired(asked, records, drafts, references)
     await _check_groups(asked, groups, drafts, dict(references))
-    made = dict[int, Deposited]()
+    made = dict[int, DepositResult]()
     for group in groups:
         made |= await _deposit_group(asked, group, drafts, references)
     answers = {entry.place: _answered(drafts[entry.place], made[entry.place]) for entry in records}
@@ -587,11 +601,11 @@ async def _store_entries(asked: Asked, sent: Mapping[int, object], labels: tuple
     for place, whole in documents.items():
         location = {"location": f"Binary/{made[whole].record}"} if _kind_in(sent[place]) == "Binary" else {}
         answers[place] = {"status": answers[whole]["status"], **location}
-    return _Stored(answers, list(made.values()))
+    return _StoredEntries(answers, list(made.values()))
 
 
 async def _paired(
-    asked: Asked, records: Sequence[Entry], drafts: Mapping[int, Draft], references: Mapping[str, Json]
+    asked: FhirRequest, records: Sequence[Entry], drafts: Mapping[int, Draft], references: Mapping[str, Json]
 ) -> dict[int, Draft]:
     """Let the node see all entries of a patient before it gets them in groups, as it does for an import."""
     named, files = dict(references), defaultdict[str, list[int]](list)
@@ -620,7 +634,7 @@ def _kind_in(entry: object) -> object:
 
 
 async def _check_groups(
-    asked: Asked, groups: Sequence[Sequence[Entry]], drafts: dict[int, Draft], references: dict[str, Json]
+    asked: FhirRequest, groups: Sequence[Sequence[Entry]], drafts: dict[int, Draft], references: dict[str, Json]
 ) -> None:
     """Have the node decide about all groups before it stores the first.
 
@@ -649,11 +663,11 @@ def _size_bytes(draft: Draft) -> int:
     return len(write_json(draft.resource)) + _STATED_BYTES
 
 
-def _bytes_max(asked: Asked) -> int:
+def _bytes_max(asked: FhirRequest) -> int:
     return min(STATED_BYTES_MAX, asked.about.record_bytes_max)
 
 
-def _groups(asked: Asked, order: Sequence[Entry], drafts: Mapping[int, Draft]) -> Iterator[list[Entry]]:
+def _groups(asked: FhirRequest, order: Sequence[Entry], drafts: Mapping[int, Draft]) -> Iterator[list[Entry]]:
     """Split entries into groups that the node accepts in one request: one patient, limited number and size."""
     group, size_bytes = list[Entry](), 0
     for entry in order:
@@ -670,13 +684,13 @@ def _groups(asked: Asked, order: Sequence[Entry], drafts: Mapping[int, Draft]) -
 
 
 async def _deposit_group(
-    asked: Asked,
+    asked: FhirRequest,
     group: Sequence[Entry],
     drafts: Mapping[int, Draft],
     references: dict[str, Json],
     *,
     is_dry: bool = False,
-) -> dict[int, Deposited]:
+) -> dict[int, DepositResult]:
     """Send entries to the node together, and return their records by position in the Bundle.
 
     ``references`` maps the names of earlier entries to their records. The new records are added to it.
@@ -685,7 +699,7 @@ async def _deposit_group(
     # A single record may be larger than a whole group.
     first = drafts[group[0].place]
     if len(group) == 1 and not is_dry and (first.pairing is None or _size_bytes(first) > _bytes_max(asked)):
-        deposited: Sequence[Deposited] = [await _deposit_one(asked, next(iter(written.values())))]
+        deposited: Sequence[DepositResult] = [await _deposit_one(asked, next(iter(written.values())))]
     else:
         deposited = await _deposit_together(asked, written, is_dry=is_dry)
     for entry, each in zip(group, deposited, strict=True):
@@ -725,7 +739,7 @@ def _read_bundle(body: bytes) -> tuple[str, list[object], tuple[str, ...]]:
     return bundle["type"], listed, tuple(bundle_labels(bundle.get("meta"), resources))
 
 
-def _read_entries(asked: Asked, sent: Mapping[int, object]) -> list[Entry]:
+def _read_entries(asked: FhirRequest, sent: Mapping[int, object]) -> list[Entry]:
     entries, updated = [_read_entry(asked, *each) for each in sent.items()], set[tuple[str, object]]()
     for entry in (each for each in entries if each.kind in RECORD_TYPES):
         write, act = entry.write, "u" if entry.write.put else "c"
@@ -744,7 +758,7 @@ def _read_entries(asked: Asked, sent: Mapping[int, object]) -> list[Entry]:
     return [replace(entry, resource=written.get(entry.place, entry.resource)) for entry in entries]
 
 
-def _read_entry(asked: Asked, place: int, entry: object) -> Entry:
+def _read_entry(asked: FhirRequest, place: int, entry: object) -> Entry:
     path = f"Bundle.entry[{place}]"
     resource = entry.get("resource") if isinstance(entry, dict) else None
     kind = resource.get("resourceType") if isinstance(resource, dict) else None
@@ -764,7 +778,7 @@ def _read_entry(asked: Asked, place: int, entry: object) -> Entry:
     return Entry(place, resource, tuple(names), write, "" if url.startswith(f"{asked.base}/") else url)
 
 
-def _read_request(asked: Asked, resource: Resource, request: Json) -> Write:
+def _read_request(asked: FhirRequest, resource: Resource, request: Json) -> Write:
     kind, method, url = resource["resourceType"], request.get("method"), str(request.get("url"))
     address, _, query = url.removeprefix(asked.base).removeprefix("/").partition("?")
     stated, _, name = address.partition("/")
@@ -832,7 +846,7 @@ def _name(resource: Resource) -> str:
 
 
 async def _drafts(
-    asked: Asked,
+    asked: FhirRequest,
     records: Sequence[Entry],
     references: Mapping[str, Json],
     patients: Mapping[str, Patient],
@@ -864,7 +878,7 @@ def _referred_first(entries: Sequence[Entry]) -> list[Entry]:
     return [entries[place] for place in referred_first([entry.in_bundle for entry in entries])]
 
 
-def _answered(draft: Draft, made: Deposited) -> Json:
+def _answered(draft: Draft, made: DepositResult) -> Json:
     status, name, versioned = draft.answered(made)
     # Programs use the location of a create as a reference, so it has no version.
     location = versioned if draft.write.put else f"{draft.kind}/{name}"

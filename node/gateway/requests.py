@@ -1,7 +1,7 @@
 """What the gateway's subjects share to read a FHIR request and to write its response.
 
-``Asked`` is one request with its caller. The sections before it read and write resources, rewrite their references for
-a reader, and apply search parameters.
+``FhirRequest`` is one request with its caller. The sections before it read and write resources, rewrite their
+references for a reader, and apply search parameters.
 """
 
 import json
@@ -513,7 +513,7 @@ Json = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Asked:
+class FhirRequest:
     """A supported request with a valid token.
 
     ``base`` is the server's address as the caller uses it. The names of ``headers`` are in lower case.
@@ -582,7 +582,7 @@ _PREFERRED = re.compile(r"(?:^|[;,\s])return\s*=\s*\"?(minimal|OperationOutcome)
 
 
 def created(
-    asked: Asked, resource: Resource, status: int, headers: Mapping[str, str] | None = None, words: str = ""
+    asked: FhirRequest, resource: Resource, status: int, headers: Mapping[str, str] | None = None, words: str = ""
 ) -> Response:
     """Return the stored resource, only its address, or an OperationOutcome that says in ``words`` what was done."""
     about = {"location": f"{asked.base}/{resource['resourceType']}/{resource['id']}", **(headers or {})}

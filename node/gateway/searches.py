@@ -23,7 +23,7 @@ from node.gateway.access import Reading, Record, find_candidates, find_record, f
 from node.gateway.people import Patient, patient_of, searched_patient
 from node.gateway.requests import (
     RECORD_ID,
-    Asked,
+    FhirRequest,
     Resource,
     Search,
     all_of,
@@ -72,7 +72,7 @@ class RecordSearches:
         """Open records with ``reading``."""
         self._reading = reading
 
-    async def search(self, asked: Asked) -> Response:
+    async def search(self, asked: FhirRequest) -> Response:
         """Return a page of the records that match, and that the caller may read."""
         search = asked.search
         scans = [_Scan(self._reading, asked, *each) for each in (await _searched_patients(asked)).items()]
@@ -96,7 +96,7 @@ class RecordSearches:
             bundle.setdefault("entry", []).append(warning)
         return reply(bundle)
 
-    async def read_document(self, asked: Asked) -> Response:
+    async def read_document(self, asked: FhirRequest) -> Response:
         """Return the DocumentReference of a record, or of one of its versions."""
         record = await find_to_read(asked)
         if record.erasure:
@@ -114,7 +114,7 @@ class RecordSearches:
 class _Scan:
     """One search among the records of one patient."""
 
-    def __init__(self, reading: Reading, asked: Asked, patient: Patient, named: dict[str, str]) -> None:
+    def __init__(self, reading: Reading, asked: FhirRequest, patient: Patient, named: dict[str, str]) -> None:
         """``named`` restricts the search to some versions, and has the id by which the caller asked for each."""
         search, kind = asked.search, asked.kind
         self._reading, self._asked, self._patient, self._named = reading, asked, patient, named
@@ -219,7 +219,7 @@ class _Scan:
         return candidate.position if candidate.is_placed else self._timing.position(dates), candidate.record
 
 
-async def _searched_patients(asked: Asked) -> dict[Patient, dict[str, str]]:
+async def _searched_patients(asked: FhirRequest) -> dict[Patient, dict[str, str]]:
     """Return the patients of a search. With ``_id``, each has the versions to open, and the ids that named them."""
     patient, names = await searched_patient(asked, "patient", "subject"), asked.search.any_of("_id")
     if not names:
@@ -276,7 +276,7 @@ def _listed(kind: str, records: Iterable[str]) -> str:
     return ", ".join(f"{kind}/{each}" for each in dict.fromkeys(records))
 
 
-def _document_reference(asked: Asked, record: Record, patient: Patient) -> Resource:
+def _document_reference(asked: FhirRequest, record: Record, patient: Patient) -> Resource:
     """Return a record's DocumentReference, with what the ledger knows."""
     system = f"urn:caretrace:{asked.about.chain_id}"
     codings = [

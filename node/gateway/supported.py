@@ -38,7 +38,7 @@ class Operation(NamedTuple):
     is_of_type: bool = False
 
 
-class Supported(NamedTuple):
+class Capability(NamedTuple):
     """What the gateway supports for one resource type."""
 
     interactions: tuple[Interaction, ...]
@@ -74,18 +74,18 @@ _NOTES = {
 }
 
 
-def _searched(kind: str, says: str) -> Supported:
+def _searched(kind: str, says: str) -> Capability:
     """Return what is supported for a type of record that can be searched."""
     dates = (*DATES[kind], ADDED)
     types = dict.fromkeys(("_id", *TOKENS[kind]), "token") | dict.fromkeys(dates, "date")
     searched = {name: Parameter(each, _NOTES.get((kind, name), "")) for name, each in types.items()}
     people = dict.fromkeys(("patient", R4_TYPES[kind].subjects[0]), _PATIENT)
     orders = tuple(f"{sign}{name}" for name in dates for sign in ("", "-"))
-    return Supported((*_OF_RECORDS, "search-type"), people | searched, says, orders)
+    return Capability((*_OF_RECORDS, "search-type"), people | searched, says, orders)
 
 
-_SPECIAL: dict[str, Supported] = {
-    "Patient": Supported(
+_SPECIAL: dict[str, Capability] = {
+    "Patient": Capability(
         ("create", "read", "update", "search-type"),
         {"identifier": Parameter("token", "a number of this hospital, or a DID"), "_id": Parameter("token")},
         "Links the hospital's number of a patient to their DID. Only identifiers are stored, and digests of name and "
@@ -134,16 +134,16 @@ _SPECIAL: dict[str, Supported] = {
             )
         },
     ),
-    "Practitioner": Supported(("read",), says="Only the caller's own, which their token names in fhirUser."),
-    "Binary": Supported(
+    "Practitioner": Capability(("read",), says="Only the caller's own, which their token names in fhirUser."),
+    "Binary": Capability(
         ("read",), says="The content of a record: the document as it was stored, or else the FHIR resource."
     ),
-    "Consent": Supported(
+    "Consent": Capability(
         ("create", "read", "search-type"),
         {"patient": _PATIENT, "status": Parameter("token", "proposed, active or inactive")},
         "A new Consent is a draft (proposed) until its patient signs it. Clinicians see drafts, programs all consents.",
     ),
-    "AuditEvent": Supported(
+    "AuditEvent": Capability(
         ("create", "read", "search-type"),
         {
             "patient": _PATIENT,
@@ -166,7 +166,7 @@ _SPECIAL: dict[str, Supported] = {
         orders=("date", "-date", "_lastUpdated", "-_lastUpdated"),
     ),
 }
-_RECORD = Supported(
+_RECORD = Capability(
     _OF_RECORDS,
     says="Stored as a record of its patient. To find records, search for DocumentReferences.",
 )
@@ -174,7 +174,7 @@ RECORD_TYPES = tuple(
     kind for kind, elements in R4_TYPES.items() if elements.subjects and kind not in PEOPLE_AND_PLACES | {"Consent"}
 )
 """The types that can be records: those for which R4 defines the element that names the patient."""
-SUPPORTED: dict[str, Supported] = {**dict.fromkeys(RECORD_TYPES, _RECORD), **_SPECIAL}
+SUPPORTED: dict[str, Capability] = {**dict.fromkeys(RECORD_TYPES, _RECORD), **_SPECIAL}
 """What the gateway supports, by resource type."""
 _TOGETHER = f"Up to {REGISTERED_MAX} new records of one patient are then added by one transaction: all or none."
 _ONE_BY_ONE = "Its records are then added one by one: this network's ledger follows an older protocol version."
@@ -227,7 +227,7 @@ def capabilities(
     }
 
 
-def _described(kind: str, what: Supported) -> dict[str, Any]:
+def _described(kind: str, what: Capability) -> dict[str, Any]:
     described: dict[str, Any] = {
         "type": kind,
         "documentation": what.says,
@@ -261,7 +261,7 @@ _PLACE = re.compile(r"[0-9]{1,9}")
 _READ_AS_SENT = frozenset({"", "identity"})
 
 
-class Wanted(NamedTuple):
+class RequestTarget(NamedTuple):
     """An interaction with a type, or an operation on a resource."""
 
     kind: str
@@ -286,7 +286,7 @@ class NotSupportedError(ProblemError):
         return response
 
 
-def wanted_by(method: str, parts: Sequence[str]) -> Wanted:
+def wanted_by(method: str, parts: Sequence[str]) -> RequestTarget:
     """Return the interaction for a method and the parts of a path.
 
     Raises:
@@ -294,7 +294,7 @@ def wanted_by(method: str, parts: Sequence[str]) -> Wanted:
     """
     if not parts:
         if method == "POST":
-            return Wanted(TRANSACTION, "create")
+            return RequestTarget(TRANSACTION, "create")
         raise NotSupportedError(f"{method} on the server's address", ["POST"])
     kind = parts[0]
     if kind not in SUPPORTED:
@@ -308,28 +308,28 @@ def wanted_by(method: str, parts: Sequence[str]) -> Wanted:
     return methods[method]
 
 
-def _methods(kind: str, rest: Sequence[str]) -> Mapping[str, Wanted]:
+def _methods(kind: str, rest: Sequence[str]) -> Mapping[str, RequestTarget]:
     """Return the supported methods of a path below a type, with their interactions."""
-    found = dict[str, Wanted]()
+    found = dict[str, RequestTarget]()
     interactions = SUPPORTED[kind].interactions
     match rest:
         case [] | ["_search"]:
             if "search-type" in interactions:
-                found["POST" if rest else "GET"] = Wanted(kind, "search-type")
+                found["POST" if rest else "GET"] = RequestTarget(kind, "search-type")
             if "create" in interactions and not rest:
-                found["POST"] = Wanted(kind, "create")
+                found["POST"] = RequestTarget(kind, "create")
             if "update" in interactions and not rest:
-                found["PUT"] = Wanted(kind, "update")
+                found["PUT"] = RequestTarget(kind, "update")
         case [name] if name[0] not in "_$" and "read" in interactions:
-            found["GET"] = Wanted(kind, "read", name)
+            found["GET"] = RequestTarget(kind, "read", name)
             if "update" in interactions:
-                found["PUT"] = Wanted(kind, "update", name)
+                found["PUT"] = RequestTarget(kind, "update", name)
         case [name, "_history", version] if "vread" in interactions:
-            found["GET"] = Wanted(kind, "vread", name, version=int(version) if _PLACE.fullmatch(version) else 0)
+            found["GET"] = RequestTarget(kind, "vread", name, version=int(version) if _PLACE.fullmatch(version) else 0)
         case [name, operation] if _has_operation(kind, operation, is_of_type=False):
-            found["POST"] = Wanted(kind, "read", name, operation.removeprefix("$"))
+            found["POST"] = RequestTarget(kind, "read", name, operation.removeprefix("$"))
         case [operation] if _has_operation(kind, operation, is_of_type=True):
-            found["POST"] = Wanted(kind, "read", "", operation.removeprefix("$"))
+            found["POST"] = RequestTarget(kind, "read", "", operation.removeprefix("$"))
     # HEAD for a record would be a read, which appears in the patient's trail.
     if "GET" in found and kind not in {*RECORD_TYPES, "Binary"} - {"DocumentReference"}:
         found["HEAD"] = found["GET"]

@@ -8,7 +8,7 @@ from node.fhir.search import PAGE
 from node.gateway.consent import next_page
 from node.gateway.people import searched_patient
 from node.gateway.requests import (
-    Asked,
+    FhirRequest,
     Filter,
     Json,
     Resource,
@@ -39,7 +39,7 @@ _TOKENS = {
 }
 
 
-async def search_events(asked: Asked) -> Response:
+async def search_events(asked: FhirRequest) -> Response:
     """Find events. The node filters by people and times, and the gateway by all other parameters."""
     search = asked.search
     query, filters = await _people(asked)
@@ -59,7 +59,7 @@ async def search_events(asked: Asked) -> Response:
             return reply(searchset(asked.base, search, kept, following, total, bundle))
 
 
-async def read_event(asked: Asked) -> Response:
+async def read_event(asked: FhirRequest) -> Response:
     """Return one event."""
     query, filters = await _people(asked)
     if query is not None:
@@ -69,7 +69,7 @@ async def read_event(asked: Asked) -> Response:
     raise ProblemError(404, "audit.not_found", "there is no such event that you may see")
 
 
-async def _people(asked: Asked) -> tuple[Json | None, list[Filter]]:
+async def _people(asked: FhirRequest) -> tuple[Json | None, list[Filter]]:
     """Return the node's parameters for people, and the remaining filters; None if no event can match."""
     patient = await searched_patient(asked, "patient")
     named = asked.search.person("agent")
@@ -105,7 +105,7 @@ def _identified(entities: str) -> str:
     return ",".join(each if "|" in each else each.rpartition("/")[2] for each in entities.split(","))
 
 
-async def _page(asked: Asked, query: Json, page: str, length: int) -> Resource:
+async def _page(asked: FhirRequest, query: Json, page: str, length: int) -> Resource:
     """Return a page of the node's events, as a Bundle."""
     return await asked.get(_EVENTS, Json, **query, _count=length, **{PAGE: page})
 
@@ -114,7 +114,7 @@ def _events(bundle: Resource) -> list[Resource]:
     return [entry["resource"] for entry in bundle.get("entry", ())]
 
 
-async def _count(asked: Asked, query: Json, filters: list[Filter]) -> tuple[int, Resource]:
+async def _count(asked: FhirRequest, query: Json, filters: list[Filter]) -> tuple[int, Resource]:
     """Return the number of matching events, and the node's last Bundle."""
     if not filters:
         bundle = await asked.get(_EVENTS, Json, **query, _count=0)

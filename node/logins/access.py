@@ -42,19 +42,19 @@ from node.logins.messages import (
     person,
     typed,
 )
-from node.logins.people import PATIENCE_S, Acting, Calls, Known, LoginJournal, Sent, require_ok
+from node.logins.people import PATIENCE_S, Acting, Calls, LoggedInPerson, LoginJournal, SentCall, require_ok
 from node.logins.tokens import ScopeError
 from node.member.custodian import WithheldError
 from node.member.threads import in_thread
 from node.metrics import Metrics
 from node.records.access import NOT_LOGGED, CustodianUnreachableError, OpenedRead
-from node.records.record_search import Found, SearchRequest
+from node.records.record_search import Match, SearchRequest
 from node.views.access import Treatment, check_reads
 from node.views.record import show_record
 from node.views.rendering import show_time_ms
 
 K = TypeVar("K")
-V = TypeVar("V", "_Asked", "_Usable")
+V = TypeVar("V", "_PendingRequest", "_Usable")
 log = logging.getLogger("caretrace.logins")
 
 
@@ -83,21 +83,21 @@ _WITHHELD = {
 """The same for a custodian's refusals."""
 
 
-class Opened(NamedTuple):
+class OpenedRecord(NamedTuple):
     """A record's data key in hexadecimal, and its ciphertext if the custodian sent that too."""
 
     key: str
     data: bytes | None
 
 
-class Decided(NamedTuple):
+class Decisions(NamedTuple):
     """The permits and the refusals for the requested records."""
 
     permits: tuple[Permit, ...]
     refused: tuple[Unread, ...]
 
 
-class _Wanted(NamedTuple):
+class _PermitKey(NamedTuple):
     """The key under which a permit can be reused: person, login, record, purpose and emergency."""
 
     did: bytes
@@ -107,17 +107,17 @@ class _Wanted(NamedTuple):
     case: str
 
 
-class _Foreseen(NamedTuple):
+class _ExpectedDecision(NamedTuple):
     """The emergency to cite for a record, and the code with which it would be refused; empty if it is permitted."""
 
     case: bytes | None
     code: str
 
 
-class _Asked(NamedTuple):
+class _PendingRequest(NamedTuple):
     """The call that requested a record, the record's position in it, and the end of the token that asked."""
 
-    sent: Sent
+    sent: SentCall
     place: int
     token_ends_s: int
 
@@ -139,7 +139,7 @@ class _Usable(NamedTuple):
     until_s: int
 
 
-class _Together(NamedTuple):
+class _BatchKey(NamedTuple):
     """The values that all records of one call must share."""
 
     patient: bytes
@@ -147,12 +147,12 @@ class _Together(NamedTuple):
     case: bytes | None
 
 
-class _Sent(NamedTuple):
+class _SentBatch(NamedTuple):
     """A submitted request for several records."""
 
-    sent: Sent
-    common: _Together
-    wanted: Sequence[_Wanted]
+    sent: SentCall
+    common: _BatchKey
+    wanted: Sequence[_PermitKey]
 
 
 class Reads:
@@ -176,15 +176,15 @@ class Reads:
         self._metrics = metrics
         self._reads_per_hour = reads_per_hour
         self._read_s: defaultdict[bytes, deque[float]] = defaultdict(deque)
-        self._asked = OrderedDict[_Wanted, _Asked]()
+        self._asked = OrderedDict[_PermitKey, _PendingRequest]()
         # By token and permit: this login's permit for the same read. It differs if the permit is an earlier login's.
         self._of_logins = OrderedDict[tuple[str, bytes], _Usable]()
-        self._pending_refusals: list[_Sent] = []
+        self._pending_refusals: list[_SentBatch] = []
         self._counting_refusals = trio.Lock()
 
     async def permit(
         self, who: Acting, request: PermitRequest, *, traces_refusals: bool = True, is_announced: bool = False
-    ) -> Decided:
+    ) -> Decisions:
         """Ask the ledger for permits to read records. Valid permits of the same login are reused.
 
         With ``traces_refusals``, the ledger is also asked for records that it will refuse, so that the patient sees
@@ -198,9 +198,11 @@ class Reads:
             LoginError: the ledger has not decided in time.
         """
         purpose = _purpose_of(who, request.purpose)
-        permits, refused, new = list[Permit](), list[Unread](), dict[_Wanted, RecordEntry]()
+        permits, refused, new = list[Permit](), list[Unread](), dict[_PermitKey, RecordEntry]()
         for text in dict.fromkeys(request.records):
-            wanted = _Wanted(who.did, who.login.token_id, typed(IdKind.RECORD, text, "records"), purpose, request.case)
+            wanted = _PermitKey(
+                who.did, who.login.token_id, typed(IdKind.RECORD, text, "records"), purpose, request.case
+            )
             await self._calls.settle(self._asked[wanted].sent if wanted in self._asked else None)
             record = RECORDS.get(self._ledger.state, wanted.record)
             if record is None:
@@ -210,9 +212,9 @@ class Reads:
             else:
                 new[wanted] = record
         foreseen = await self._foresee(who, new)
-        together = defaultdict[tuple[bool, _Together], list[_Wanted]](list)
+        together = defaultdict[tuple[bool, _BatchKey], list[_PermitKey]](list)
         for wanted, (case, code) in foreseen.items():
-            together[bool(code), _Together(new[wanted].patient, new[wanted].custodian, case)].append(wanted)
+            together[bool(code), _BatchKey(new[wanted].patient, new[wanted].custodian, case)].append(wanted)
         # Refusals have calls of their own, and come last, so that they cannot fail what is permitted.
         send = partial(self._send, who, is_announced=is_announced and len(new) == 1)
         sent = [await send(common, some) for (is_shut, common), some in together.items() if not is_shut]
@@ -225,10 +227,10 @@ class Reads:
         answered = {each.record for each in permits} | {each.record for each in refused}
         left = {IdKind.RECORD.id(wanted.record): each.code for wanted, each in foreseen.items()}
         refused += (_refused(record, code) for record, code in left.items() if record not in answered)
-        return Decided(permits=tuple(permits), refused=tuple(refused))
+        return Decisions(permits=tuple(permits), refused=tuple(refused))
 
     async def _trace(
-        self, who: Acting, common: _Together, wanted: Sequence[_Wanted], permits: list[Permit], refused: list[Unread]
+        self, who: Acting, common: _BatchKey, wanted: Sequence[_PermitKey], permits: list[Permit], refused: list[Unread]
     ) -> None:
         """Request records that will be refused, so that the patient's trail shows it. Add the ledger's decisions."""
         try:
@@ -244,7 +246,7 @@ class Reads:
             if error.failure is not Failure.NOT_PERMITTED:
                 log.warning("a refused read of %s may be missing in the trail: %s", encode_did(who.did), error.code)
 
-    async def _foresee(self, who: Acting, new: Mapping[_Wanted, RecordEntry]) -> dict[_Wanted, _Foreseen]:
+    async def _foresee(self, who: Acting, new: Mapping[_PermitKey, RecordEntry]) -> dict[_PermitKey, _ExpectedDecision]:
         """Return how the ledger would answer. Cite the given emergency, or an open one if no consent permits a read."""
         if not new:
             return {}
@@ -252,23 +254,23 @@ class Reads:
         first = next(iter(new))
         given = typed(IdKind.CASE, first.case, "case") if first.case else None
         codes = await self._refusals(who, new, first.purpose, given)
-        found = {wanted: _Foreseen(given, codes.get(wanted.record, "")) for wanted in new}
+        found = {wanted: _ExpectedDecision(given, codes.get(wanted.record, "")) for wanted in new}
         patients = () if given else {new[wanted].patient for wanted, each in found.items() if each.code}
         for patient in patients:
             for case, _ in self._emergencies.open_cases(who.did, patient):
                 left = [wanted for wanted, each in found.items() if each.code and new[wanted].patient == patient]
                 codes = await self._refusals(who, left, first.purpose, case)
-                found |= {wanted: _Foreseen(case, "") for wanted in left if wanted.record not in codes}
+                found |= {wanted: _ExpectedDecision(case, "") for wanted in left if wanted.record not in codes}
         return found
 
     async def _refusals(
-        self, who: Acting, wanted: Iterable[_Wanted], purpose: str, case: bytes | None
+        self, who: Acting, wanted: Iterable[_PermitKey], purpose: str, case: bytes | None
     ) -> dict[bytes, str]:
         records, now_ms = [each.record for each in wanted], self._services.wall_ms()
         about = (purpose if case is None else EMERGENCY_PURPOSE, now_ms, self._services.held.knowledge().known, case)
         return await in_thread(lambda: check_reads(self._ledger.state, who.did, records, *about), reads_only=True)
 
-    def _room(self, who: Acting, common: _Together) -> int:
+    def _room(self, who: Acting, common: _BatchKey) -> int:
         """Return how many more refusals the ledger can record without blocking this person."""
         state = self._ledger.state
         self._pending_refusals = [each for each in self._pending_refusals if self._calls.is_pending(each.sent)]
@@ -281,12 +283,12 @@ class Reads:
     async def _send(
         self,
         who: Acting,
-        common: _Together,
-        wanted: Sequence[_Wanted],
+        common: _BatchKey,
+        wanted: Sequence[_PermitKey],
         *,
         is_new: bool = True,
         is_announced: bool = False,
-    ) -> _Sent:
+    ) -> _SentBatch:
         """Submit one call for records of one patient at one custodian. Count them if the request ``is_new``."""
         if is_new:
             self._count(who.did, len(wanted))
@@ -297,15 +299,15 @@ class Reads:
         sent = await self._calls.send(call, [who.keys.signing], announce)
         for place, each in enumerate(wanted):
             for key in (each, _of_session(who, each)):
-                self._assign(key, _Asked(sent, place, who.login.expires_s))
-        return _Sent(sent, common, wanted)
+                self._assign(key, _PendingRequest(sent, place, who.login.expires_s))
+        return _SentBatch(sent, common, wanted)
 
-    def _assign(self, wanted: _Wanted, asked: _Asked) -> None:
+    def _assign(self, wanted: _PermitKey, asked: _PendingRequest) -> None:
         """Let a login use the permit that a request gets."""
         self._remember(self._asked, wanted, asked)
         self._remember(self._of_logins, (wanted.token_id, asked.access), _Usable(asked.access, asked.until_s))
 
-    async def _inherit(self, who: Acting, wanted: _Wanted, record: RecordEntry) -> tuple[bytes, AccessEntry] | None:
+    async def _inherit(self, who: Acting, wanted: _PermitKey, record: RecordEntry) -> tuple[bytes, AccessEntry] | None:
         """Give a renewed token the valid permit of its login, if the consent limits the number of reads.
 
         A provider may renew tokens each minute, and the physician would lose a record that is still on the screen.
@@ -326,7 +328,7 @@ class Reads:
         self._assign(wanted, asked)
         return known
 
-    async def _take(self, who: Acting, asked: _Sent, permits: list[Permit], refused: list[Unread]) -> None:
+    async def _take(self, who: Acting, asked: _SentBatch, permits: list[Permit], refused: list[Unread]) -> None:
         """Wait for the ledger's decisions, and add them to ``permits`` and ``refused``."""
         outcome = await self._calls.wait(asked.sent)
         if outcome.code == "access.too_many" and len(asked.wanted) > 1:
@@ -353,7 +355,7 @@ class Reads:
         while known and next(iter(known.values())).until_s <= self._now_s - HOUR_S:
             known.popitem(last=False)
 
-    def _standing(self, wanted: _Wanted, record: RecordEntry) -> tuple[bytes, AccessEntry] | None:
+    def _standing(self, wanted: _PermitKey, record: RecordEntry) -> tuple[bytes, AccessEntry] | None:
         """Return an earlier permit if it is still valid. It relies on one consent, which the patient may have ended."""
         asked = self._asked.get(wanted)
         if asked is None or (wanted.token_id, asked.access) not in self._of_logins:
@@ -409,7 +411,7 @@ class Reads:
         usable = [each for each in renewed.values() if isinstance(each, str)]
         opened = await self.open(who, usable, with_contents=False)
         found = {access: opened[each] if isinstance(each, str) else each for access, each in renewed.items()}
-        keys = {IdKind.ACCESS.id(access): each.key for access, each in found.items() if isinstance(each, Opened)}
+        keys = {IdKind.ACCESS.id(access): each.key for access, each in found.items() if isinstance(each, OpenedRecord)}
         if not keys:
             raise next(each for each in found.values() if isinstance(each, LoginError))
         return Keys(keys=keys)
@@ -457,14 +459,14 @@ class Reads:
 
     async def open(
         self, who: Acting, accesses: Sequence[str], *, with_contents: bool
-    ) -> dict[str, Opened | LoginError]:
+    ) -> dict[str, OpenedRecord | LoginError]:
         """Request records from their custodians. Return for each permit the record's key, or why it is not available.
 
         Raises:
             LoginError: one of the permits does not belong to this person.
         """
         permits = self._own(who, accesses)
-        found, began_s = dict[bytes, Opened | LoginError](), trio.current_time()
+        found, began_s = dict[bytes, OpenedRecord | LoginError](), trio.current_time()
 
         async def fetch(some: Mapping[bytes, AccessEntry]) -> None:
             try:
@@ -529,7 +531,7 @@ class Reads:
         assert record is not None, "a permitted record is in the state"
         return record
 
-    def _opened(self, who: Acting, read: OpenedRead, permit: AccessEntry) -> Opened | LoginError:
+    def _opened(self, who: Acting, read: OpenedRead, permit: AccessEntry) -> OpenedRecord | LoginError:
         """Decrypt a data key that a custodian has sealed to the reader."""
         release = Release(
             chain_id=self._services.custodian.chain_id,
@@ -542,7 +544,7 @@ class Reads:
             commitment=self._record(permit).commitment,
         )
         try:
-            return Opened(open_data_key(who.keys.sealing, read.sealed_key, release).hex(), read.data)
+            return OpenedRecord(open_data_key(who.keys.sealing, read.sealed_key, release).hex(), read.data)
         except SealError as error:
             return LoginError(Failure.BAD_CUSTODIAN, error.code, f"the custodian's key: {error}")
 
@@ -597,7 +599,7 @@ def _purpose_of(who: Acting, asked: str) -> str:
     return asked or purposes[0]
 
 
-def _of_session(who: Acting, wanted: _Wanted) -> _Wanted:
+def _of_session(who: Acting, wanted: _PermitKey) -> _PermitKey:
     """Return the key that all tokens of one login share: they have the same client and ``auth_time``."""
     return wanted._replace(token_id=f"session {who.login.client} {who.login.logged_in_s}")
 
@@ -732,7 +734,7 @@ class JointReads:
         permits, withheld = {each.access: each for each in permitted.permits}, dict[str, Permit]()
         for access, each in (await self._reads.open(who, tuple(permits), with_contents=True)).items():
             permit = permits[access]
-            if isinstance(each, Opened):
+            if isinstance(each, OpenedRecord):
                 found[permit.record] = self._shown(permit, each)
                 continue
             found[permit.record] = Unread(permit.record, each)
@@ -740,7 +742,7 @@ class JointReads:
                 withheld[permit.record] = permit
         return withheld
 
-    def _shown(self, permit: Permit, opened: Opened) -> ReadRecord:
+    def _shown(self, permit: Permit, opened: OpenedRecord) -> ReadRecord:
         state, name = self._services.ledger.state, IdKind.RECORD.parse(permit.record)
         record, versions = RECORDS.get(state, name), load_versions(state, name)
         assert record is not None, "a permitted record is in the state"
@@ -759,7 +761,7 @@ class JointReads:
 # --- The records that a search has to open ----------------------------------------------------------------------------
 
 
-async def find_candidates(services: Services, who: Known, asked: CandidateRequest) -> Candidates:
+async def find_candidates(services: Services, who: LoggedInPerson, asked: CandidateRequest) -> Candidates:
     """Name the next records of a search, without opening them. The patient's trail shows this look at the list.
 
     Raises:
@@ -792,7 +794,7 @@ async def find_candidates(services: Services, who: Known, asked: CandidateReques
     except FhirError as error:
         raise LoginError(Failure.INVALID, error.code, str(error), field=error.field) from None
 
-    def shown(each: Found, *, is_placed: bool) -> Candidate:
+    def shown(each: Match, *, is_placed: bool) -> Candidate:
         return Candidate(
             record=IdKind.RECORD.id(each.record),
             first=IdKind.RECORD.id(load_versions(services.ledger.state, each.record)[0]),

@@ -7,7 +7,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import derived_id
 from node.api.services import Services
 from node.contracts.entries import MEMBERS, PEOPLE, Patient, present_name
-from node.logins.messages import ConsentRequest, Failure, LoginError, Requested, person
+from node.logins.messages import ConsentRequest, ConsentRequestId, Failure, LoginError, person
 from node.logins.people import Acting, Calls, LoginJournal, require_ok
 from node.member.threads import in_thread
 
@@ -21,7 +21,7 @@ class ConsentRequests:
         self._calls = calls
         self._journal = journal
 
-    async def ask(self, who: Acting, request: ConsentRequest) -> Requested:
+    async def ask(self, who: Acting, request: ConsentRequest) -> ConsentRequestId:
         """Ask a patient. The words are sealed to them, to their hospital, and to the person who asks.
 
         Raises:
@@ -44,4 +44,4 @@ class ConsentRequests:
         call = AskForConsent(did, request.purpose, request.categories, request.until_s, words, login)
         outcome = await self._calls.commit(call, [who.keys.signing])
         require_ok(outcome)
-        return Requested(request=IdKind.REQUEST.id(derived_id(outcome.id)))
+        return ConsentRequestId(request=IdKind.REQUEST.id(derived_id(outcome.id)))

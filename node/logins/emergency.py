@@ -16,12 +16,12 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import derived_id
 from node.api.services import Services
-from node.contracts.emergency import CASES, CaseEntry, permits
+from node.contracts.emergency import CASES, EmergencyEntry, permits
 from node.contracts.entries import CUSTODIANS, MEMBER_NAMES, MEMBERS, PEOPLE, Patient, present_name
 from node.contracts.protocol import version_in_force
 from node.contracts.treatment import others_treating
-from node.logins.messages import Emergency, EmergencyRequest, Failure, LoginError, Vouched, VouchRequest, person
-from node.logins.people import Acting, Calls, LoginJournal, Sent, require_ok
+from node.logins.messages import Agreement, Emergency, EmergencyRequest, Failure, LoginError, VouchRequest, person
+from node.logins.people import Acting, Calls, LoginJournal, SentCall, require_ok
 from node.logins.tokens import require_fresh
 from node.member.threads import in_thread
 from node.views.emergency import list_cases
@@ -41,9 +41,9 @@ class Emergencies:
         self._ledger = services.ledger
         self._calls = calls
         self._journal = journal
-        self._opening: dict[tuple[bytes, bytes], Sent] = {}
+        self._opening: dict[tuple[bytes, bytes], SentCall] = {}
 
-    def open_cases(self, did: bytes, patient: bytes) -> list[tuple[bytes, CaseEntry]]:
+    def open_cases(self, did: bytes, patient: bytes) -> list[tuple[bytes, EmergencyEntry]]:
         """Return a person's emergencies that now permit reading a patient's records, newest first."""
         state, now_ms = self._ledger.state, self._services.wall_ms()
         ids = [IdKind.CASE.parse(each.case) for each in list_cases(state, did, now_ms).cases]
@@ -81,7 +81,7 @@ class Emergencies:
         assert opened is not None, "an opened emergency is in the state"
         return Emergency(case=IdKind.CASE.id(case), until_s=opened.until_ms // 1000)
 
-    async def vouch(self, who: Acting, request: VouchRequest) -> Vouched:
+    async def vouch(self, who: Acting, request: VouchRequest) -> Agreement:
         """Agree to the emergency that a practitioner of another hospital is about to open.
 
         Raises:
@@ -98,7 +98,7 @@ class Emergencies:
         require_ok(outcome)
         (event,) = outcome.events
         assert isinstance(event, EmergencyVouched), "this is the only event of the call"
-        return Vouched(transaction=outcome.id.hex(), until_s=event.until_ms // 1000)
+        return Agreement(transaction=outcome.id.hex(), until_s=event.until_ms // 1000)
 
     def _require_fresh(self, who: Acting) -> None:
         require_fresh(who.login, self._services.wall_ms() // 1000, "an emergency")

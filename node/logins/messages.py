@@ -50,14 +50,14 @@ CANDIDATES = "/candidates"
 """POST ``CandidateRequest``: returns ``Candidates``, the records that a search has to open with ``READINGS``."""
 CANDIDATES_MAX = 1000
 CONSENT_REQUESTS = "/consent-requests"
-"""POST ``ConsentRequest``: returns ``Requested``. The patient sees the request on their page."""
+"""POST ``ConsentRequest``: returns ``ConsentRequestId``. The patient sees the request on their page."""
 RECEIVED = "/received"
 """POST ``Accesses``: confirms on the ledger that the contents were received. Returns an empty object.
 With ``?wait=false``, it answers at once, and confirms them within a second."""
 EMERGENCIES = "/emergencies"
 """POST ``EmergencyRequest``: returns ``Emergency``. It requires a login within the last five minutes."""
 VOUCHES = "/vouches"
-"""POST ``VouchRequest``: returns ``Vouched``. It requires a login within the last five minutes."""
+"""POST ``VouchRequest``: returns ``Agreement``. It requires a login within the last five minutes."""
 STAFF = "/staff"
 """POST without a body: returns ``StaffLogin``. It requires a token of the pages' client."""
 ID_TOKEN_HEADERS = {"caretrace-token": "id"}
@@ -249,7 +249,7 @@ class Permit(msgspec.Struct, frozen=True, kw_only=True):
     case: str | None = None
 
 
-class Refused(msgspec.Struct, frozen=True, kw_only=True):
+class RefusedRead(msgspec.Struct, frozen=True, kw_only=True):
     """The reason why a record may not be read; ``transaction`` contains the refusal on the ledger.
 
     A request for this record alone would get ``status`` and ``retry_after_s``.
@@ -268,7 +268,7 @@ class Permits(msgspec.Struct, frozen=True, kw_only=True):
     """The permits and the refusals for the requested records."""
 
     permits: tuple[Permit, ...]
-    refused: tuple[Refused, ...]
+    refused: tuple[RefusedRead, ...]
 
 
 class Accesses(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -331,7 +331,7 @@ class Readings(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     read: tuple[ReadRecord, ...]
-    refused: tuple[Refused, ...]
+    refused: tuple[RefusedRead, ...]
     patients: dict[str, str]
     versions: dict[str, str] = {}
 
@@ -393,7 +393,7 @@ class ConsentRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     words: Annotated[str, msgspec.Meta(min_length=1)]
 
 
-class Requested(msgspec.Struct, frozen=True, kw_only=True):
+class ConsentRequestId(msgspec.Struct, frozen=True, kw_only=True):
     """The id of a request for a consent (w-…)."""
 
     request: str
@@ -414,7 +414,7 @@ class VouchRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     practitioner: str
 
 
-class Vouched(msgspec.Struct, frozen=True, kw_only=True):
+class Agreement(msgspec.Struct, frozen=True, kw_only=True):
     """An agreement on the ledger, and until when the emergency can be opened (seconds since 1970)."""
 
     transaction: str

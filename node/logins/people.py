@@ -31,7 +31,7 @@ from caretrace.protocol.people import EnrolWithKeeper
 from caretrace.protocol.refusals import explain, refusal_of
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction, encode_body, encode_envelope, sign_body, transaction_id
-from node.access_log.login_journal import JOURNAL, Proof, Said, Signature, journal_path, sealed_line
+from node.access_log.login_journal import JOURNAL, Proof, Signature, TokenClaims, journal_path, sealed_line
 from node.api.services import Services
 from node.contracts.entries import PEOPLE, Practitioner
 from node.contracts.protocol import version_in_force
@@ -89,14 +89,14 @@ class StaffKey(Value, frozen=True):
         return public_key("sealing", self.sealing)
 
 
-class _Kept(Value, frozen=True):
+class _KeptKey(Value, frozen=True):
     made_s: Uint
     did: Bytes32
     sealed: Annotated[bytes, msgspec.Meta(max_length=_FILE_BYTES_MAX)]
 
 
 _STAFF_KEY: Form[StaffKey] = Form(StaffKey, _FILE_BYTES_MAX)
-_KEPT: Form[_Kept] = Form(_Kept, _FILE_BYTES_MAX)
+_KEPT: Form[_KeptKey] = Form(_KeptKey, _FILE_BYTES_MAX)
 
 
 class StaffKeys:
@@ -156,7 +156,7 @@ class StaffKeys:
                     return self._opened(name, kept).signing
         return None
 
-    def _opened(self, name: str, kept: _Kept) -> StaffKey:
+    def _opened(self, name: str, kept: _KeptKey) -> StaffKey:
         try:
             return _STAFF_KEY.decode(open_at_rest(self._secrets, kept.sealed, _subject(name)))
         except (SealError, DecodeError) as error:
@@ -166,12 +166,12 @@ class StaffKeys:
         self._made_s = [made_s for made_s in self._made_s if made_s > now_s - DAY_S]
         key = StaffKey(issuer, subject, random(32), random(32))
         sealed = seal_at_rest(self._public, encode(key), _subject(name))
-        self._folder.write(name, encode(_Kept(now_s, key.did, sealed)))
+        self._folder.write(name, encode(_KeptKey(now_s, key.did, sealed)))
         self._made_s.append(now_s)
         self._on_new(len(self._made_s))
         return key
 
-    def _read(self, name: str) -> _Kept:
+    def _read(self, name: str) -> _KeptKey:
         try:
             return _KEPT.decode(self._folder.read(name, 0, _FILE_BYTES_MAX))
         except DecodeError as error:
@@ -199,7 +199,7 @@ _BUSY = {"mempool.full": SOON_S, "access.denied_too_often": DENIED_AGAIN_S}
 _OWED = "not yet in force; no action is needed, because this node signs it again until it is committed"
 
 
-class Sent(NamedTuple):
+class SentCall(NamedTuple):
     """A submitted call, and until when (seconds since 1970) a block may include it."""
 
     tx_id: bytes
@@ -226,11 +226,11 @@ class Calls:
         signed = await self.owed.submit(call, seed)
         if not isinstance(signed, Transaction):
             raise _refused(signed)
-        return await self.wait(Sent(signed.id, signed.body.not_after_s), hint=_OWED)
+        return await self.wait(SentCall(signed.id, signed.body.not_after_s), hint=_OWED)
 
     async def send(
         self, call: Value, seeds: Sequence[bytes], announce: Callable[[bytes], Awaitable[None]] | None = None
-    ) -> Sent:
+    ) -> SentCall:
         """Sign a call with all of ``seeds`` and submit it. The member pays.
 
         ``announce`` gets the envelope first, and may have another member submit it.
@@ -249,10 +249,10 @@ class Calls:
             await announce(envelope)
         (answer,) = await self._services.submit([envelope])
         if isinstance(answer, bytes) or answer.code == "tx.replayed":
-            return Sent(transaction_id(body), until_s)
+            return SentCall(transaction_id(body), until_s)
         raise _refused(answer)
 
-    async def wait(self, sent: Sent, hint: str = "") -> Outcome:
+    async def wait(self, sent: SentCall, hint: str = "") -> Outcome:
         """Return the outcome of a call. ``hint`` tells the caller what happens if it takes too long.
 
         Raises:
@@ -263,7 +263,7 @@ class Calls:
             raise self._not_committed(sent.tx_id, hint)
         return outcome
 
-    async def settle(self, sent: Sent | None) -> None:
+    async def settle(self, sent: SentCall | None) -> None:
         """Wait for an earlier call, if it is still pending. Clients repeat a request if the answer takes too long.
 
         Raises:
@@ -272,7 +272,7 @@ class Calls:
         if sent is not None and self.is_pending(sent):
             await self.wait(sent)
 
-    def is_pending(self, sent: Sent) -> bool:
+    def is_pending(self, sent: SentCall) -> bool:
         """Tell whether a call is in no block yet, and a block may still include it."""
         if sent.until_s < self._services.wall_ms() // 1000:
             return False
@@ -323,7 +323,7 @@ ROLES_NAMED = 10
 
 
 @dataclass(frozen=True)
-class Known:
+class LoggedInPerson:
     """A person who is logged in, with their entry on the ledger."""
 
     login: Login
@@ -332,7 +332,7 @@ class Known:
 
 
 @dataclass(frozen=True)
-class Acting(Known):
+class Acting(LoggedInPerson):
     """The same, with the keys that sign and decrypt for them."""
 
     keys: StaffKey
@@ -374,7 +374,7 @@ class People:
         if did is not None:
             self._enrolled(login, did)
 
-    async def know(self, login: Login) -> Known:
+    async def know(self, login: Login) -> LoggedInPerson:
         """Return a person's entry, for requests that do not need their keys. On their first login, enrol them.
 
         Raises:
@@ -385,7 +385,7 @@ class People:
         person = None if did is None else self._enrolled(login, did)
         if did is None or person is None:
             return await self.act(login)
-        return Known(login, did, person)
+        return LoggedInPerson(login, did, person)
 
     async def act(self, login: Login) -> Acting:
         """Return a person's entry and keys. On their first login, enrol them.
@@ -545,7 +545,7 @@ class LoginJournal:
             token = login.subject, login.token_id
             if token in self._noted:
                 return self._noted[token][0]
-            said = Said(
+            said = TokenClaims(
                 iss=login.issuer,
                 sub=login.subject,
                 jti=login.token_id,

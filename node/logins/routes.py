@@ -17,7 +17,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from caretrace.keys.did import encode_did
 from node.api.app import create_routes, error_handlers
-from node.api.gate import ErrorHandlers, Gate, Repeated, whole
+from node.api.gate import BodyReplay, ErrorHandlers, Gate, whole
 from node.api.replies import (
     JSON_TYPE,
     RETRY_AFTER_S,
@@ -57,11 +57,13 @@ from node.logins.messages import (
     VOUCHES,
     WHO,
     Accesses,
+    Agreement,
     CandidateRequest,
     Candidates,
     Configuration,
     Confirmation,
     ConsentRequest,
+    ConsentRequestId,
     Emergency,
     EmergencyRequest,
     Enrolment,
@@ -74,12 +76,10 @@ from node.logins.messages import (
     Permits,
     ReadingRequest,
     Readings,
-    Refused,
-    Requested,
+    RefusedRead,
     StaffLogin,
     TokenRefusal,
     Unread,
-    Vouched,
     VouchRequest,
     Who,
 )
@@ -87,7 +87,7 @@ from node.logins.offices import Offices
 from node.logins.people import (
     Acting,
     Calls,
-    Known,
+    LoggedInPerson,
     LoginJournal,
     People,
     StaffKeys,
@@ -180,7 +180,7 @@ class Logins:
     reads: Reads
     joint_reads: JointReads
     emergencies: Emergencies
-    candidates: Callable[[Known, CandidateRequest], Awaitable[Candidates]]
+    candidates: Callable[[LoggedInPerson, CandidateRequest], Awaitable[Candidates]]
     consent_requests: ConsentRequests
     offices: Offices
     about: Configuration
@@ -302,7 +302,7 @@ class OwnRoutes:
         body=JSON.of(ConsentRequest),
         status=201,
     )
-    async def consent_requests(self, request: Request) -> Requested:
+    async def consent_requests(self, request: Request) -> ConsentRequestId:
         """Ask a patient for a consent."""
         asked, login = decode_json(await request.body(), ConsentRequest), _person(request)
         return await self._logins.consent_requests.ask(await self._logins.people.act(login), asked)
@@ -321,7 +321,7 @@ class OwnRoutes:
         return await self._logins.emergencies.open(await self._reader(request), asked)
 
     @route(f"POST {VOUCHES}", reveals=Reveals.TRAIL, staff=_READER, body=JSON.of(VouchRequest), status=201)
-    async def vouches(self, request: Request) -> Vouched:
+    async def vouches(self, request: Request) -> Agreement:
         """Agree to the emergency of a clinician at another hospital."""
         asked = decode_json(await request.body(), VouchRequest)
         return await self._logins.emergencies.vouch(await self._reader(request), asked)
@@ -330,9 +330,9 @@ class OwnRoutes:
         return await self._logins.people.act(_person(request))
 
 
-def _refused(unread: Unread) -> Refused:
+def _refused(unread: Unread) -> RefusedRead:
     error = unread.error
-    return Refused(
+    return RefusedRead(
         record=unread.record,
         code=error.code,
         detail=str(error),
@@ -403,7 +403,7 @@ class _Dispatcher:
             answer.append(message)
 
         async def sign() -> bool:
-            await self._for_operator(scope, Repeated(body, receive), hold)
+            await self._for_operator(scope, BodyReplay(body, receive), hold)
             return bool(answer[0]["status"] == 200)
 
         await self._offices.have_signed(scope["login"], scope["office"].office, body, sign)

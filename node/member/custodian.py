@@ -119,7 +119,7 @@ class Chunk(Value, frozen=True, tag="chunk"):
     data: Ciphertext
 
 
-class Withheld(Value, frozen=True, tag="withheld"):
+class PeerRefusal(Value, frozen=True, tag="withheld"):
     """The request is refused, with the reason as a code and in words."""
 
     code: ErrorCode
@@ -135,9 +135,9 @@ class WithheldError(Exception):
         self.code = code
 
 
-def withheld_for(error: WithheldError | DecodeError) -> Withheld:
+def withheld_for(error: WithheldError | DecodeError) -> PeerRefusal:
     """Return the answer that tells a peer why its request is refused."""
-    return Withheld(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
+    return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
 
 class PeerUnreachableError(Exception):

@@ -31,7 +31,7 @@ class _Line(Generic[Name, T]):
         self.users = 0
 
 
-class Together(Generic[Name, T]):
+class Batcher(Generic[Name, T]):
     """Requests answers for names in groups. Names that arrive while requests are running go into the next one together.
 
     Each answer comes from a request that was sent after its caller had asked, so nobody gets an outdated answer.

@@ -73,7 +73,7 @@ class PatientData(NamedTuple):
     forget_in_log: Callable[[Collection[str]], int]
 
 
-class Forgotten(NamedTuple):
+class ForgetResult(NamedTuple):
     """The result of a forget.
 
     Attributes:
@@ -197,7 +197,7 @@ class Forgetting(Follower[str]):
         data.names.are_withheld = is_restored
         self.exchange = TombstoneExchange(context, file, lambda each: bool(self._eraser.open(each)), self._replay_soon)
 
-    async def forget(self, subject: Subject, did: bytes, numbers: Sequence[str]) -> Forgotten:
+    async def forget(self, subject: Subject, did: bytes, numbers: Sequence[str]) -> ForgetResult:
         """Forget something of a patient.
 
         Raises:
@@ -218,7 +218,7 @@ class Forgetting(Follower[str]):
         finally:
             if not are_notes_done:
                 self._replay_soon()
-        return Forgotten(found, kept_by, are_notes_done)
+        return ForgetResult(found, kept_by, are_notes_done)
 
     async def replay_in(self, predecessor: str, data: PatientData) -> None:
         """Carry out a predecessor's tombstones in its backup, before that is taken in."""

@@ -30,7 +30,7 @@ from caretrace.keys.encryption import SealError, open_at_rest, read_link, seal_a
 from caretrace.keys.private_file import sync_folder
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.declaring import StateReader
-from node.contracts.emergency import CASES, CaseEntry, permits
+from node.contracts.emergency import CASES, EmergencyEntry, permits
 from node.contracts.entries import CUSTODIANS, MEMBER_NAMES, MEMBERS, PEOPLE, Practitioner, acts_for, present_name
 from node.contracts.people import LINKS, LinkEntry, has_enrolled
 from node.contracts.signers import load_signing_keys, validity
@@ -1261,7 +1261,7 @@ class LinkedFiles:
         """Use a node's parts."""
         self._context = context
 
-    async def find(self, case: bytes, entry: CaseEntry) -> tuple[list[bytes], list[str]]:
+    async def find(self, case: bytes, entry: EmergencyEntry) -> tuple[list[bytes], list[str]]:
         """Return the DIDs of the patient's other files, and the name of the member that did not answer, if any."""
         found = self._known(entry.patient)
         patient = PEOPLE.get(self._context.state, entry.patient)

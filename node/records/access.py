@@ -54,9 +54,9 @@ from node.member.custodian import (
     Ciphertext,
     Detail,
     ErrorCode,
+    PeerRefusal,
     PeerUnreachableError,
     SealedKey,
-    Withheld,
     WithheldError,
     outcome_of,
     why_refused,
@@ -64,7 +64,7 @@ from node.member.custodian import (
 )
 from node.member.peer_service import RAW, PeerService
 from node.member.threads import in_thread
-from node.member.together import Together
+from node.member.together import Batcher
 from node.records.content_kinds import ContentKind, kind_of_blob
 from node.records.expected_permits import expect_permit
 from node.records.held_records import KeptRecord, Knowledge, find_label_key
@@ -151,13 +151,13 @@ class ReleasedKeys(Value, frozen=True, tag="keys"):
 
 
 KEY_REQUEST: Form[KeyRequest] = Form(KeyRequest, 64)
-KEY_ANSWER: Form[ReleasedKey | Withheld] = Form(ReleasedKey | Withheld, 1024)
+KEY_ANSWER: Form[ReleasedKey | PeerRefusal] = Form(ReleasedKey | PeerRefusal, 1024)
 KEYS_REQUEST: Form[KeysRequest] = Form(KeysRequest, READS_MAX * 34 + 64)
-KEYS_ANSWER: Form[ReleasedKeys | Withheld] = Form(
-    ReleasedKeys | Withheld, CONTENTS_BYTES_MAX + DESCRIPTIONS_BYTES_MAX + READS_MAX * 512
+KEYS_ANSWER: Form[ReleasedKeys | PeerRefusal] = Form(
+    ReleasedKeys | PeerRefusal, CONTENTS_BYTES_MAX + DESCRIPTIONS_BYTES_MAX + READS_MAX * 512
 )
 CONTENT_REQUEST: Form[ContentRequest] = Form(ContentRequest, 64)
-CONTENT_ANSWER: Form[Chunk | Withheld] = Form(Chunk | Withheld, CHUNK_BYTES_MAX + 1024)
+CONTENT_ANSWER: Form[Chunk | PeerRefusal] = Form(Chunk | PeerRefusal, CHUNK_BYTES_MAX + 1024)
 KEY_TIMEOUT_S = 30.0
 CONTENT_SERVICE = PeerService("custody.content", CONTENT_REQUEST, CONTENT_ANSWER, 15.0, withheld_for)
 KEY_SERVICE = PeerService("custody.key", KEY_REQUEST, KEY_ANSWER, KEY_TIMEOUT_S, withheld_for)
@@ -172,10 +172,10 @@ GROUPS_AT_ONCE = 2
 GROUP_WAIT_S = 0.5
 """A group waits this long for earlier ones, which may be held up by a slow object store."""
 KeysGroup = Annotated[tuple[KeysRequest, ...], msgspec.Meta(min_length=1, max_length=GROUP_MAX)]
-GROUP_SERVICE: PeerService[tuple[KeysRequest, ...], tuple[ReleasedKeys | Withheld, ...]] = PeerService(
+GROUP_SERVICE: PeerService[tuple[KeysRequest, ...], tuple[ReleasedKeys | PeerRefusal, ...]] = PeerService(
     "custody.keys_of_readers",
     Form(KeysGroup, GROUP_MAX * (GROUPED_READS_MAX * 34 + 64)),
-    Form(tuple[ReleasedKeys | Withheld, ...], CONTENTS_BYTES_MAX + GROUP_MAX * GROUPED_READS_MAX * 2048),
+    Form(tuple[ReleasedKeys | PeerRefusal, ...], CONTENTS_BYTES_MAX + GROUP_MAX * GROUPED_READS_MAX * 2048),
     KEY_TIMEOUT_S,
 )
 
@@ -220,7 +220,7 @@ class RepeatedRead(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class _Held:
+class _HeldRecord:
     """A permit, its record, and where this member keeps it."""
 
     access: AccessEntry
@@ -234,7 +234,7 @@ class _Held:
 
 
 @dataclass(frozen=True, slots=True)
-class _Opened:
+class _OpenedRecord:
     """A record that is ready to be served: its place, key and kind, and its ciphertext if that is short."""
 
     place: KeptRecord
@@ -281,22 +281,22 @@ class Gatekeeper:
         self._early_servings: dict[bytes, bytes] = {}
 
     @CONTENT_SERVICE.handler
-    async def on_content_request(self, peer: str, request: ContentRequest) -> Chunk | Withheld:
+    async def on_content_request(self, peer: str, request: ContentRequest) -> Chunk | PeerRefusal:
         """Answer a peer's request for ciphertext. The connection has authenticated ``peer``."""
         return await self._answer_peer(peer, request, self.content)
 
     @KEY_SERVICE.handler
-    async def on_key_request(self, peer: str, request: KeyRequest) -> ReleasedKey | Withheld:
+    async def on_key_request(self, peer: str, request: KeyRequest) -> ReleasedKey | PeerRefusal:
         """Answer a peer's request for a data key."""
         return await self._answer_peer(peer, request, self.key)
 
     @KEYS_SERVICE.handler
-    async def on_keys_request(self, peer: str, request: KeysRequest) -> ReleasedKeys | Withheld:
+    async def on_keys_request(self, peer: str, request: KeysRequest) -> ReleasedKeys | PeerRefusal:
         """Answer a peer's request for the keys of several records."""
         return await self._answer_peer(peer, request, self.keys)
 
     @GROUP_SERVICE.handler
-    async def on_group(self, peer: str, requests: tuple[KeysRequest, ...]) -> tuple[ReleasedKeys | Withheld, ...]:
+    async def on_group(self, peer: str, requests: tuple[KeysRequest, ...]) -> tuple[ReleasedKeys | PeerRefusal, ...]:
         """Answer the requests of several readers, each by itself. They share the room for contents."""
         give = partial(self.keys, room_bytes=CONTENTS_BYTES_MAX // len(requests))
         return await _all_at_once(partial(self._answer_peer, peer, give=give), requests)
@@ -331,7 +331,7 @@ class Gatekeeper:
                 if isinstance(answer, bytes):
                     self._note_unreleased({access: permit.until_ms}, {access: answer})
 
-    async def _answer_peer(self, peer: str, request: R, give: Callable[[str, R], Awaitable[T]]) -> T | Withheld:
+    async def _answer_peer(self, peer: str, request: R, give: Callable[[str, R], Awaitable[T]]) -> T | PeerRefusal:
         try:
             return await give(peer, request)
         except WithheldError as error:
@@ -379,8 +379,8 @@ class Gatekeeper:
         return view, self._served_by(request.access, held.access.served_height), held.access.served_height
 
     async def _serve_one(
-        self, peer: str, request: KeyRequest, prepare: Callable[[_Held], T], *, is_view: bool
-    ) -> tuple[_Held, T]:
+        self, peer: str, request: KeyRequest, prepare: Callable[[_HeldRecord], T], *, is_view: bool
+    ) -> tuple[_HeldRecord, T]:
         """Prepare what a reader gets, and only then record the read, so that a damaged record does not count."""
         await self.be_ready(request.height)
         access = request.access
@@ -443,7 +443,7 @@ class Gatekeeper:
 
     async def _open_all(
         self, peer: str, accesses: Sequence[bytes], room_bytes: int
-    ) -> tuple[dict[bytes, _Opened], dict[bytes, WithheldError]]:
+    ) -> tuple[dict[bytes, _OpenedRecord], dict[bytes, WithheldError]]:
         """Open records and check their content, so that damaged records are not recorded as read."""
         records, withheld = dict[bytes, bytes](), dict[bytes, WithheldError]()
         for access in accesses:
@@ -451,7 +451,7 @@ class Gatekeeper:
                 records[access] = (await self._wanted(peer, access, self._context.state)).record
             except WithheldError as error:
                 withheld[access] = error
-        state, found = self._foreseen(), dict[bytes, _Opened | WithheldError]()
+        state, found = self._foreseen(), dict[bytes, _OpenedRecord | WithheldError]()
         waiting, done, knowledge = iter(records.items()), trio.Event(), Knowledge(self._context.state, self._data_keys)
 
         def open_next() -> None:
@@ -474,7 +474,7 @@ class Gatekeeper:
                     await done.wait()
                 if done.is_set():
                     break
-        opened = dict[bytes, _Opened]()
+        opened = dict[bytes, _OpenedRecord]()
         for access in records:
             each = found[access]
             if isinstance(each, WithheldError):
@@ -502,7 +502,7 @@ class Gatekeeper:
         earlier = self._early_servings.items()
         self._early_servings = {access: call for access, call in earlier if access in self._unreleased} | servings
 
-    def _open(self, peer: str, access: bytes, record: bytes, state: StateReader, knowledge: Knowledge) -> _Opened:
+    def _open(self, peer: str, access: bytes, record: bytes, state: StateReader, knowledge: Knowledge) -> _OpenedRecord:
         """Open the record of a permit, if this member would release it. This blocks on the vault."""
         place = self._find(record, knowledge)
         if isinstance(place, WithheldError):
@@ -516,10 +516,10 @@ class Gatekeeper:
             kind = kind_of_blob(data_key.key, held.record.commitment, beginning, held.size_bytes)
         except BlobError as error:
             raise self._damaged(held, str(error)) from None
-        return _Opened(place, data_key, kind, beginning if len(beginning) == held.size_bytes else None)
+        return _OpenedRecord(place, data_key, kind, beginning if len(beginning) == held.size_bytes else None)
 
     def _release_all(
-        self, peer: str, opened: dict[bytes, _Opened], withheld: dict[bytes, WithheldError]
+        self, peer: str, opened: dict[bytes, _OpenedRecord], withheld: dict[bytes, WithheldError]
     ) -> ReleasedKeys:
         """Seal the keys of all records that were served and are still permitted."""
         state, reads, descriptions, height, reader = self._foreseen(), list[OpenedRead](), list[Description](), 0, b""
@@ -611,7 +611,7 @@ class Gatekeeper:
 
     def _permitted(
         self, peer: str, access_id: bytes, state: StateReader, place: KeptRecord, *, is_view: bool = False
-    ) -> _Held:
+    ) -> _HeldRecord:
         access, record = self._found(peer, access_id, state)
         now_ms = max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
         if code := why_withheld(state, access, record, now_ms):
@@ -620,18 +620,18 @@ class Gatekeeper:
             raise WithheldError("consent.denied", _DENIED_BY_MORE)
         if access.study and not is_view and not may_have_names(state, access, record, now_ms // 1000, place.known):
             raise _view_only()
-        return _Held(access, record, place.location)
+        return _HeldRecord(access, record, place.location)
 
-    def _open_key(self, held: _Held) -> DataKey:
+    def _open_key(self, held: _HeldRecord) -> DataKey:
         data_key = self._read(held, self._data_keys.get, held.access.record)
         self._require_length(held)
         return data_key
 
-    def _require_length(self, held: _Held) -> None:
+    def _require_length(self, held: _HeldRecord) -> None:
         if self._read(held, self._vault.size_bytes, held.location.blob) != held.size_bytes:
             raise self._damaged(held, "its ciphertext has another length than was written")
 
-    def _read(self, held: _Held, read: Callable[..., T], *arguments: object) -> T:
+    def _read(self, held: _HeldRecord, read: Callable[..., T], *arguments: object) -> T:
         """Read something of a record. This blocks for as long as a disk or an object store takes."""
         try:
             return read(*arguments)
@@ -645,7 +645,7 @@ class Gatekeeper:
             self.on_failed_read(held.access.record)
             raise _not_held() from None
 
-    def _damaged(self, held: _Held, why: str) -> WithheldError:
+    def _damaged(self, held: _HeldRecord, why: str) -> WithheldError:
         """Log the damage for this member's operator, who may have a backup, and return the error for the reader."""
         log.error("record %s is damaged: %s; see caretrace vault verify", held.access.record.hex(), why)
         self.on_failed_read(held.access.record)
@@ -698,7 +698,7 @@ class Gatekeeper:
             raise WithheldError(code or "access.not_served", detail)
         return outcome
 
-    def _release(self, access_id: bytes, held: _Held, data_key: DataKey) -> ReleasedKey:
+    def _release(self, access_id: bytes, held: _HeldRecord, data_key: DataKey) -> ReleasedKey:
         height = held.access.served_height
         assert height is not None, "no key without the committed trace"
         reader = PEOPLE.get(self._context.state, held.access.requester)
@@ -883,13 +883,13 @@ CHUNK_PAUSE_S = 0.5
 _ASK_ANOTHER = frozenset({"record.not_held", "record.damaged", "vault.unreachable"})
 
 
-class _Served(Protocol):
+class _ServedRead(Protocol):
     @property
     def height(self) -> int:
         """The height at which the read was served."""
 
 
-S = TypeVar("S", bound=_Served)
+S = TypeVar("S", bound=_ServedRead)
 
 
 class CustodianUnreachableError(Exception):
@@ -908,7 +908,7 @@ class CustodianUnreachableError(Exception):
         self.since_ms = since_ms
 
 
-_KeysAnswer = ReleasedKeys | Withheld | CustodianUnreachableError
+_KeysAnswer = ReleasedKeys | PeerRefusal | CustodianUnreachableError
 
 
 class Reader:
@@ -919,7 +919,7 @@ class Reader:
         self._context = context
         self._own = own
         self._silent_since_ms: dict[str, int] = {}
-        self._groups = Together[KeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
+        self._groups = Batcher[KeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
 
     async def announce(self, custodian: str, envelope: bytes) -> None:
         """Show a custodian a signed request for one record, so that it can submit the serving for the same block.
@@ -961,7 +961,7 @@ class Reader:
     async def fetch_served(
         self,
         access_id: bytes,
-        service: PeerService[KeyRequest, S | Withheld],
+        service: PeerService[KeyRequest, S | PeerRefusal],
         own: Callable[[str, KeyRequest], Awaitable[S]],
     ) -> S:
         """Return what a holder releases in place of a key, as ``fetch_key`` does. ``own`` is this member's answer."""
@@ -975,7 +975,7 @@ class Reader:
                 answer = await service.request(self._context.peers, member, request)
             except (PeerUnreachableError, DecodeError) as error:
                 raise self._unreachable(member, str(error)) from None
-            if isinstance(answer, Withheld):
+            if isinstance(answer, PeerRefusal):
                 raise WithheldError(answer.code, answer.detail)
             await self._require_trace(member, answer.height, access_id)
             return answer
@@ -986,7 +986,7 @@ class Reader:
         if custodian == self._context.member:
             return await self._own.key(self._context.member, request)
         answer = await self._ask(custodian, KEY_SERVICE, request, attempts=1)
-        if isinstance(answer, Withheld):
+        if isinstance(answer, PeerRefusal):
             raise WithheldError(answer.code, answer.detail)
         await self._require_trace(custodian, answer.height, request.access)
         return answer
@@ -1065,7 +1065,7 @@ class Reader:
             answer = await self._groups.ask(custodian, request, partial(self._ask_together, custodian))
         if isinstance(answer, CustodianUnreachableError):
             raise answer
-        if isinstance(answer, Withheld):
+        if isinstance(answer, PeerRefusal):
             raise WithheldError(answer.code, answer.detail)
         await self._require_block(custodian, answer.height, request.accesses[0])
         for read in answer.reads:
@@ -1102,7 +1102,7 @@ class Reader:
         if custodian == self._context.member:
             return await self._own.content(self._context.member, request)
         answer = await self._ask(custodian, CONTENT_SERVICE, request, CHUNK_ATTEMPTS)
-        if isinstance(answer, Withheld):
+        if isinstance(answer, PeerRefusal):
             raise WithheldError(answer.code, answer.detail)
         left_bytes = max(0, answer.size_bytes - request.offset)
         if len(answer.data) > left_bytes or (left_bytes and not answer.data):

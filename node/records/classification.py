@@ -15,7 +15,7 @@ from node.contracts.entries import RECORDS, RecordEntry, acts_for
 from node.contracts.policy import UNDATED
 from node.contracts.protocol import version_in_force
 from node.contracts.record_state import load_holders, load_versions
-from node.fhir.classification import WRITTEN, Classification, Stated, classify, days_of, in_order, is_dated
+from node.fhir.classification import WRITTEN, Classification, StatedFacts, classify, days_of, in_order, is_dated
 from node.fhir.facts import NOT_STRICT, RESULTS
 from node.fhir.file_formats import resource_in_pieces
 from node.fhir.topics import GENETICS
@@ -35,7 +35,9 @@ def filed_by(resource: dict[str, Any], about: About, now_ms: int, version: int) 
     year_max = datetime.fromtimestamp(now_ms / 1000, UTC).year + 1
     first, last = (f"{day // 10_000:04}-{day // 100 % 100:02}-{day % 100:02}" for day in about.days)
     days = None if about.days == UNDATED else (first, last)
-    found = classify(resource, None, year_max, Stated(about.categories, days, about.sensitivities, about.not_about))
+    found = classify(
+        resource, None, year_max, StatedFacts(about.categories, days, about.sensitivities, about.not_about)
+    )
     numbers = tuple(int(day.replace("-", "")) for day in (found.first_day, found.last_day) if day)
     # Leave out the resource's labels that are not sensitivities. If the sender states one, it is refused later.
     unknown = (label for label in about.sensitivities if label not in SENSITIVITIES)
@@ -183,7 +185,7 @@ UNRECOGNISED = "document"
 """The category that earlier releases gave to records that they did not recognise."""
 
 
-class Reviewed(msgspec.Struct, frozen=True, kw_only=True):
+class ReviewedRecord(msgspec.Struct, frozen=True, kw_only=True):
     """One record that is a FHIR resource, and how it should be filed.
 
     Attributes:
@@ -225,7 +227,9 @@ class MisfiledRecords:
         self._wall_ms = wall_ms
         self.denied = DeniedTopics(ledger, data_keys)
 
-    def review(self, record: bytes, unstated: Collection[str] = (), not_about: Collection[str] = ()) -> Reviewed | None:
+    def review(
+        self, record: bytes, unstated: Collection[str] = (), not_about: Collection[str] = ()
+    ) -> ReviewedRecord | None:
         """Read a record again, and compare its content with how it is filed.
 
         Stored categories stay in addition to those of the resource, because somebody may have chosen them by hand.
@@ -261,7 +265,7 @@ class MisfiledRecords:
             "sensitivity": self._is_wrongly_labelled(entry, right),
         }
         wrong = tuple(name for name, is_wrong in checks.items() if is_wrong)
-        return Reviewed(
+        return ReviewedRecord(
             entry=entry,
             size_bytes=location.size_bytes,
             resource=resource,

@@ -25,7 +25,7 @@ from caretrace.keys.encryption import (
 )
 from caretrace.protocol.codec import UINT_MAX, Bytes32, DecodeError, Form, Uint, Value, encode
 from node.contracts.entries import MEMBERS, RECORDS, RecordEntry, acts_for
-from node.contracts.policy import Known
+from node.contracts.policy import RecordFacts
 from node.contracts.record import may_have_copy, must_give_back
 from node.contracts.record_state import keeping_members, load_holders, serving_members
 from node.member.context import MemberContext
@@ -33,9 +33,9 @@ from node.member.custodian import (
     CHUNK_BYTES_MAX,
     DETAIL_CHARACTERS_MAX,
     Chunk,
+    PeerRefusal,
     PeerUnreachableError,
     SealedKey,
-    Withheld,
     WithheldError,
     withheld_for,
 )
@@ -78,7 +78,7 @@ class CopiedKey(Value, frozen=True, tag="copy"):
 
 
 COPY_REQUEST: Form[CopyRequest] = Form(CopyRequest, 64)
-COPY_ANSWER: Form[CopiedKey | Chunk | Withheld] = Form(CopiedKey | Chunk | Withheld, CHUNK_BYTES_MAX + 1024)
+COPY_ANSWER: Form[CopiedKey | Chunk | PeerRefusal] = Form(CopiedKey | Chunk | PeerRefusal, CHUNK_BYTES_MAX + 1024)
 COPY_SERVICE = PeerService("custody.copy", COPY_REQUEST, COPY_ANSWER, 10.0, withheld_for)
 DETAILS: Form[int] = Form(Uint, 9)
 
@@ -109,14 +109,14 @@ class CopyError(Exception):
         self.code = code
 
 
-class _Held(NamedTuple):
+class _HeldRecord(NamedTuple):
     """A record that a member may hold according to the ledger, and all members that have it."""
 
     entry: RecordEntry
     members: tuple[str, ...]
 
 
-class Fetched(NamedTuple):
+class FetchProgress(NamedTuple):
     """The length of a copy's ciphertext, and how much of it has arrived."""
 
     size_bytes: int
@@ -213,7 +213,7 @@ class Copies:
         self._asked_for_details: set[tuple[str, bytes]] = set()
 
     @COPY_SERVICE.handler
-    async def on_request(self, peer: str, request: CopyRequest) -> CopiedKey | Chunk | Withheld:
+    async def on_request(self, peer: str, request: CopyRequest) -> CopiedKey | Chunk | PeerRefusal:
         """Send the key, or a piece of ciphertext, to a member that should hold a record."""
         try:
             await self._gatekeeper.be_ready(request.height)
@@ -244,10 +244,10 @@ class Copies:
             return Chunk(size_bytes, data)
         except (WithheldError, CopyError) as error:
             log.warning("no copy for %s: %s", peer, error.code)
-            return Withheld(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
+            return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
         except VaultError as error:
             log.error("a copy for %s: %s", peer, error)
-            return Withheld("record.not_held", "this member does not have the record's content or key")
+            return PeerRefusal("record.not_held", "this member does not have the record's content or key")
 
     def _check(self, record: bytes, location: Location) -> int:
         """Return the length of a record's ciphertext, if it and its key are here. This blocks on the disk."""
@@ -258,7 +258,7 @@ class Copies:
             pass
         return size_bytes
 
-    def _held(self, record: bytes, member: str, *, must_be_permitted: bool = True) -> _Held:
+    def _held(self, record: bytes, member: str, *, must_be_permitted: bool = True) -> _HeldRecord:
         """Return a record that a member may hold according to the ledger.
 
         Raises:
@@ -274,9 +274,9 @@ class Copies:
         time_s = self._context.ledger.head.header.time_ms // 1000
         if must_be_permitted and must_give_back(self._context.state, member, record, entry, time_s):
             raise CopyError("record.not_permitted", f"the patient has taken back the copy at {member}")
-        return _Held(entry, members)
+        return _HeldRecord(entry, members)
 
-    def _may_give(self, peer: str, record: bytes, entry: RecordEntry, known: Known) -> bool:
+    def _may_give(self, peer: str, record: bytes, entry: RecordEntry, known: RecordFacts) -> bool:
         """Return whether a holder may have a copy. This member knows more about the record than the ledger.
 
         The custodian has the patient's permission in any case.
@@ -292,7 +292,7 @@ class Copies:
         sealed = seal_copied_key(member.encryption_key, data_key, meant)
         return CopiedKey(sealed, location.size_bytes, location.date)
 
-    async def fetch(self, record: bytes, *, anew: bool = False) -> Fetched:
+    async def fetch(self, record: bytes, *, anew: bool = False) -> FetchProgress:
         """Fetch this member's copy of a record for about a second, and return how much of it is here.
 
         The next call continues where this one ended. If one member stops answering, another one is asked.
@@ -306,14 +306,14 @@ class Copies:
             if not anew:
                 with suppress(BlobNotFoundError):
                     size_bytes = await in_thread(self._size_bytes, record)
-                    return Fetched(size_bytes, size_bytes)
+                    return FetchProgress(size_bytes, size_bytes)
             try:
                 return await self._continue(record, self._held(record, self._context.member))
             except BlobError as error:
                 arrival = self._arrivals[record]
                 self._drop(record)
                 self._distrust(record, arrival.source, error)
-                return Fetched(arrival.size_bytes, 0)
+                return FetchProgress(arrival.size_bytes, 0)
             except (CopyError, VaultError) as error:
                 if error.code != "custodian.unreachable":
                     self._drop(record)
@@ -362,7 +362,7 @@ class Copies:
     def _size_bytes(self, record: bytes) -> int:
         return self._vault.size_bytes(self._data_keys.get(record).blob)
 
-    async def _continue(self, record: bytes, held: _Held) -> Fetched:
+    async def _continue(self, record: bytes, held: _HeldRecord) -> FetchProgress:
         arrival = self._arrivals.pop(record, None) or await self._start(record, held)
         # Put it at the end. So the first arrival is the one that was requested least recently.
         self._arrivals[record] = arrival
@@ -382,9 +382,9 @@ class Copies:
                 break
         if arrival.is_whole:
             await self._keep(record, arrival)
-        return Fetched(arrival.size_bytes, arrival.come_bytes)
+        return FetchProgress(arrival.size_bytes, arrival.come_bytes)
 
-    async def _start(self, record: bytes, held: _Held) -> _Arrival:
+    async def _start(self, record: bytes, held: _HeldRecord) -> _Arrival:
         await trio.sleep(BEGIN_EVERY_S)
         details, first = await self._details(record, held)
         await self.wholes.follow(held.entry.patient)
@@ -401,7 +401,7 @@ class Copies:
                 self._drop(next(iter(self._arrivals)))
             return await in_thread(self._new_arrival, record, held.entry, data_key, copied, details, source)
 
-    async def _details(self, record: bytes, held: _Held) -> tuple[int, str]:
+    async def _details(self, record: bytes, held: _HeldRecord) -> tuple[int, str]:
         """Ask for the details of a record. Also return which member answered."""
         answer, source = await self._from_any(record, held, Chunk, DETAILS_OFFSET)
         # An older release has no details. It treats the offset as one beyond the end, and answers with no data.
@@ -452,7 +452,7 @@ class Copies:
             arrival.abandon()
 
     async def _from_any(
-        self, record: bytes, held: _Held, kind: type[T], offset: int | None = None, first: str = ""
+        self, record: bytes, held: _HeldRecord, kind: type[T], offset: int | None = None, first: str = ""
     ) -> tuple[T, str]:
         """Ask one holder after the other, beginning with ``first``. Also return which one answered."""
         request = CopyRequest(record, self._context.ledger.head.header.height, offset)
@@ -479,7 +479,7 @@ class Copies:
             answer = await COPY_SERVICE.request(self._context.peers, member, request)
         except (PeerUnreachableError, DecodeError) as error:
             raise CopyError("custodian.unreachable", f"{member} does not answer: {error}") from None
-        if isinstance(answer, Withheld):
+        if isinstance(answer, PeerRefusal):
             # Other codes are not about the record, and are temporary: a node that has just started sends nothing yet.
             code = answer.code if answer.code.startswith("record.") else "custodian.unreachable"
             raise CopyError(code, f"{member}: {answer.detail}")

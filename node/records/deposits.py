@@ -107,7 +107,7 @@ class About:
 
 
 @dataclass(frozen=True, slots=True)
-class Deposited:
+class DepositedRecord:
     """A record that was encrypted, stored and submitted for registration. ``size_bytes`` is the length of its content.
 
     ``transaction`` is None if the record was already here, so that nothing was done.
@@ -180,10 +180,10 @@ class Deposits:
         content: AsyncIterable[bytes],
         about: About,
         *,
-        decide: Callable[[str, int], Awaitable[About | Deposited]] | None = None,
+        decide: Callable[[str, int], Awaitable[About | DepositedRecord]] | None = None,
         remember: Callable[[bytes], Awaitable[None]] | None = None,
         gather: Callable[[], Awaitable[None]] | None = None,
-    ) -> Deposited:
+    ) -> DepositedRecord:
         """Encrypt a content into the vault, and submit its registration. This needs little memory for any length.
 
         ``decide`` gets the digest and the length of the whole content. It returns how to file it, or the result if
@@ -207,7 +207,7 @@ class Deposits:
                 raise DepositError("record.empty", "the record is empty")
             if decide:
                 decided = await decide(digest.hexdigest(), sealer.size_bytes)
-                if isinstance(decided, Deposited):
+                if isinstance(decided, DepositedRecord):
                     return decided
                 about = self.completed(decided)
                 tags = await self._labels.for_record(about.patient, about.sensitivities)
@@ -227,7 +227,7 @@ class Deposits:
             with trio.CancelScope(shield=True):  # A stored record must be submitted.
                 await gather()
         await self._submit(owed, [about])
-        return Deposited(record, owed.transaction, sealer.size_bytes)
+        return DepositedRecord(record, owed.transaction, sealer.size_bytes)
 
     async def _submit(self, owed: Registration, abouts: Sequence[About]) -> None:
         self._abouts |= zip(owed.records, abouts, strict=True)
@@ -268,7 +268,7 @@ class Deposits:
         abouts: Sequence[About],
         contents: Sequence[bytes],
         remember: Callable[[], Awaitable[None]],
-    ) -> list[Deposited]:
+    ) -> list[DepositedRecord]:
         """Encrypt the contents of planned records into the vault, and submit one call that registers all of them.
 
         ``remember`` is called before the records are stored. So they are found if they are sent again after a crash.
@@ -285,7 +285,7 @@ class Deposits:
             await in_thread(self._store, owed, [(data_key, file) for _, data_key, file in sealed])
         await self._submit(owed, abouts)
         sizes = zip(owed.records, map(len, contents), strict=True)
-        return [Deposited(record, owed.transaction, size_bytes) for record, size_bytes in sizes]
+        return [DepositedRecord(record, owed.transaction, size_bytes) for record, size_bytes in sizes]
 
     def _seal(
         self, files: ExitStack, planned: PlannedRecord, about: About, content: bytes

@@ -24,7 +24,7 @@ from caretrace.protocol.erasure_certificate import Holder
 from caretrace.protocol.record import DestroyedRecord, HoldRecord, RequestErasure, RetainRecord, TakeBackCopy
 from caretrace.protocol.transaction import calls_of, derived_id
 from node.contracts.entries import CONSENTS, RECORDS, RecordEntry, acts_for, all_names
-from node.contracts.policy import Known
+from node.contracts.policy import RecordFacts
 from node.contracts.protocol import version_in_force
 from node.contracts.record import must_give_back
 from node.contracts.record_state import (
@@ -198,7 +198,7 @@ class Erasures(Follower[bytes]):
             return False
         return record in self._answered_until_s or await self._answer(record)
 
-    def _known(self, record: bytes) -> Known | None:
+    def _known(self, record: bytes) -> RecordFacts | None:
         with suppress(SealError):
             # A denial that only may mean the record's label shuts the copy to readers, but must not destroy it.
             return replace(Knowledge(self._ledger.state, self._data_keys).kept(record).known, marks=())

@@ -35,7 +35,7 @@ _AFTER_PAGES = 1 << 40
 Key = tuple[str, ...]
 
 
-class Known(msgspec.Struct, frozen=True, omit_defaults=True):
+class VersionFacts(msgspec.Struct, frozen=True, omit_defaults=True):
     """What this member knows about one version of a record. Nodes store this form: do not rename fields.
 
     Attributes:
@@ -52,7 +52,7 @@ class Known(msgspec.Struct, frozen=True, omit_defaults=True):
     is_joined: bool = False
 
 
-def _keys_of(known: Known) -> Iterator[Key]:
+def _keys_of(known: VersionFacts) -> Iterator[Key]:
     yield "record", known.first
     if facts := known.facts:
         yield from index_keys(facts)
@@ -70,14 +70,14 @@ class FactIndex:
     def __init__(self) -> None:
         """List nothing yet."""
         self.has_old_records = False
-        self._versions: dict[str, dict[bytes, Known]] = {}
+        self._versions: dict[str, dict[bytes, VersionFacts]] = {}
         # Each record has the rank of its first version with this key.
         self._by_key: dict[Key, dict[str, int]] = {}
         self._ranks: dict[bytes, int] = {}
-        self._known: dict[bytes, Known] = {}
+        self._known: dict[bytes, VersionFacts] = {}
         self._adding = Lock()
 
-    def add(self, version: bytes, known: Known, place: int | None = None) -> None:
+    def add(self, version: bytes, known: VersionFacts, place: int | None = None) -> None:
         """List a version, or replace what is known about it. One from a ``place`` in the pages replaces nothing."""
         with self._adding:
             if place is not None and version in self._known:
@@ -95,7 +95,7 @@ class FactIndex:
         found = dict(self._by_key.get(key, {}))
         return sorted(found, key=found.__getitem__)
 
-    def versions(self, record: str) -> dict[bytes, Known]:
+    def versions(self, record: str) -> dict[bytes, VersionFacts]:
         """Return the versions of a record that are in memory. Pending ones always are."""
         return dict(self._versions.get(record, {}))
 
@@ -151,7 +151,7 @@ class StoredIndex(FactIndex):
         changing: the lock for opening, changing and saving it.
     """
 
-    def __init__(self, data_keys: DataKeys, patient: bytes, find: Callable[[bytes], Known | None]) -> None:
+    def __init__(self, data_keys: DataKeys, patient: bytes, find: Callable[[bytes], VersionFacts | None]) -> None:
         """``find`` opens the facts of a version."""
         super().__init__()
         self.newest: bytes | None = None
@@ -206,7 +206,7 @@ class StoredIndex(FactIndex):
                 self._load(page.version(place), number * PAGE_VERSIONS + place)
         return super().records(key)
 
-    def all_versions(self, record: str) -> dict[bytes, Known]:
+    def all_versions(self, record: str) -> dict[bytes, VersionFacts]:
         """Return the versions of a record."""
         self.records(("record", record))
         return self.versions(record)

@@ -29,9 +29,9 @@ from node.fhir.people import Traits, numbers_named, numbers_of, patients_in, tra
 from node.member.custodian import CommitFeed, why_refused
 from node.member.threads import in_thread
 from node.people.patient_names import PatientNumbers
-from node.records.classification import UNRECOGNISED, MisfiledRecords, Reviewed, filed_by
-from node.records.deposits import About, Deposited, Deposits, withdrawal_of
-from node.records.fact_index import Known
+from node.records.classification import UNRECOGNISED, MisfiledRecords, ReviewedRecord, filed_by
+from node.records.deposits import About, DepositedRecord, Deposits, withdrawal_of
+from node.records.fact_index import VersionFacts
 from node.records.filing_plan import (
     ADDING,
     CORRECTING,
@@ -164,7 +164,7 @@ class FilingParts:
     wall_ms: Callable[[], int]
 
 
-class Filed(msgspec.Struct, frozen=True, kw_only=True):
+class FilingResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of one delivery.
 
     Attributes:
@@ -179,7 +179,7 @@ class Filed(msgspec.Struct, frozen=True, kw_only=True):
         inherited: the labels that it got from other records.
     """
 
-    deposited: Deposited | None
+    deposited: DepositedRecord | None
     answer: str
     first: str
     version: int
@@ -203,7 +203,7 @@ class Filing:
         self._outlines = trio.CapacityLimiter(1)
         self._turns = parts.turns
 
-    async def deliver(self, entries: Sequence[Entry], wishes: Wishes = NO_WISHES) -> list[Filed]:
+    async def deliver(self, entries: Sequence[Entry], wishes: Wishes = NO_WISHES) -> list[FilingResult]:
         """Add or correct records of one patient. The node decides about all entries before it stores any.
 
         From protocol version 2 on, one transaction registers all new ones, unless they have too many labels. Each
@@ -219,7 +219,7 @@ class Filing:
         async with self._reading(largest), self._turns.wait(entries[0].delivery.about.patient):
             return await self._deliver(entries, wishes)
 
-    async def take(self, content: AsyncIterable[bytes], entry: Entry, wishes: Wishes, *, once: bool) -> Filed:
+    async def take(self, content: AsyncIterable[bytes], entry: Entry, wishes: Wishes, *, once: bool) -> FilingResult:
         """Store a content of any length. Without ``once`` it is a new record, or the correction that ``amends`` says.
 
         Raises the same errors as ``deliver``.
@@ -239,7 +239,7 @@ class Filing:
         beginning = beginning[:BEGINNING_BYTES]
         return await self._take_stream(replay, entry, wishes, Outline() if can_be_read(beginning) else None, once=once)
 
-    async def move(self, record: bytes, patient: bytes, content: bytes) -> Filed:
+    async def move(self, record: bytes, patient: bytes, content: bytes) -> FilingResult:
         """Add a record's content to another patient's file with the same filing, and withdraw the record.
 
         It is safe to call this again after an interruption. Raises the same errors as ``deliver``.
@@ -252,7 +252,9 @@ class Filing:
                 patient, record, content, How(record=IdKind.RECORD.id(record), is_checked=True)
             )
 
-    async def refile(self, record: bytes, unstated: tuple[str, ...], not_about: tuple[str, ...], by: str) -> Filed:
+    async def refile(
+        self, record: bytes, unstated: tuple[str, ...], not_about: tuple[str, ...], by: str
+    ) -> FilingResult:
         """Replace a record by one with the same content and the right filing. Do nothing if it is already right.
 
         The categories ``unstated`` are not kept. The person ``by`` says that the record is ``not_about`` some topics.
@@ -272,18 +274,18 @@ class Filing:
                 if file.ids(first)[-1] == record:
                     done = await self._storing.register_again(file, first, reviewed.corrected(record))
         if reviewed is None or done is None:
-            same = Deposited(record, None, reviewed.size_bytes if reviewed else 0)
-            return Filed(deposited=same, answer="same", first=first, version=number)
-        return Filed(
+            same = DepositedRecord(record, None, reviewed.size_bytes if reviewed else 0)
+            return FilingResult(deposited=same, answer="same", first=first, version=number)
+        return FilingResult(
             deposited=done[0], answer="same", first=first, version=number + 1, amends=record, guesses=reviewed.guesses
         )
 
-    async def note_delivery(self, made: Sequence[Filed], numbers: Sequence[str]) -> None:
+    async def note_delivery(self, made: Sequence[FilingResult], numbers: Sequence[str]) -> None:
         """Remember by which numbers new records and versions came, so that they can follow a number that is moved."""
         stored = [each.deposited for each in made if each.answer in ADDING | CORRECTING]
         await self._parts.patient_numbers.note_delivery([each.record for each in stored if each], numbers)
 
-    async def _deny(self, record: bytes, reviewed: Reviewed | None, topics: tuple[str, ...]) -> None:
+    async def _deny(self, record: bytes, reviewed: ReviewedRecord | None, topics: tuple[str, ...]) -> None:
         """Store that a record is not about some topics.
 
         Raises:
@@ -308,7 +310,7 @@ class Filing:
             return ()
         return await _require_documents(self._parts, patient, [resource, *await in_thread(documents_in, resource)])
 
-    async def _deliver(self, entries: Sequence[Entry], wishes: Wishes) -> list[Filed]:
+    async def _deliver(self, entries: Sequence[Entry], wishes: Wishes) -> list[FilingResult]:
         def read() -> list[tuple[Delivery, list[dict[str, Any]]]]:
             return [(each, documents_in(each.resource) if each.resource else []) for each in map(_parsed, entries)]
 
@@ -370,7 +372,7 @@ class Filing:
         facts = facts_in(content, resource_in(content), known.facts.address.system)
         return with_medicine(parts.ledger, parts.held, file, content, facts)
 
-    async def file_again(self, patient: bytes, version: bytes, content: bytes, how: How) -> Filed:
+    async def file_again(self, patient: bytes, version: bytes, content: bytes, how: How) -> FilingResult:
         """File a content for a patient, with the filing and the address of a stored version.
 
         The caller must have the patient's turn. Raises the same errors as ``deliver``.
@@ -405,7 +407,7 @@ class Filing:
                 )
         return plan
 
-    async def _add(self, delivery: Delivery) -> Filed:
+    async def _add(self, delivery: Delivery) -> FilingResult:
         """Store a content as a new record, or as the correction that its sender names."""
         twins = await self._twins(delivery, len(delivery.content))
         about, guesses = await self._filed(delivery, twins)
@@ -436,7 +438,7 @@ class Filing:
         if twins.shut:
             await self._parts.wholes.link(about.patient, {IdKind.RECORD.parse(each): [record] for each in twins.shut})
 
-    async def _added(self, made: Deposited, about: About, guesses: tuple[str, ...]) -> Filed:
+    async def _added(self, made: DepositedRecord, about: About, guesses: tuple[str, ...]) -> FilingResult:
         known = self._parts.known
         first = known.first_of(about.amends or made.record)
         if about.amends:
@@ -447,7 +449,7 @@ class Filing:
                     await in_thread(lambda: plan_labels(PatientFile(known, about.patient), first))
                 )
         answer = "different" if about.amends is None else "withdrawn" if about.withdraws else "corrected"
-        return Filed(
+        return FilingResult(
             deposited=made,
             answer=answer,
             first=first,
@@ -458,7 +460,7 @@ class Filing:
 
     async def _take_stream(
         self, content: AsyncIterable[bytes], entry: Entry, wishes: Wishes, outline: Outline | None, *, once: bool
-    ) -> Filed:
+    ) -> FilingResult:
         """Store a content that is not held in memory. A huge resource is filed by its content without attachments."""
         delivery, about, guesses = entry.delivery, entry.delivery.about, tuple[str, ...]()
         plans, twins, turn = list[Plan](), Twins(), AsyncExitStack()
@@ -469,7 +471,7 @@ class Filing:
                     await in_thread(outline.add, piece)
                 yield piece
 
-        async def decide(digest: str, size_bytes: int) -> About | Deposited:
+        async def decide(digest: str, size_bytes: int) -> About | DepositedRecord:
             nonlocal delivery, about, guesses, twins
             delivery = await self._outlined(entry, outline, digest)
             if not once:
@@ -481,7 +483,7 @@ class Filing:
             plans.append(await self._plan([delivery], wishes, size_bytes))
             (step,) = plans[0].steps
             if step.decision.answer not in ADDING | CORRECTING:
-                return Deposited(b"", None, size_bytes)
+                return DepositedRecord(b"", None, size_bytes)
             return await self._storing.prepare(plans[0], step)
 
         async def remember(record: bytes) -> None:
@@ -679,14 +681,14 @@ class Storing:
         self._known = parts.known
         self._deposits = parts.deposits
 
-    async def carry_out(self, plan: Plan, streamed: Deposited | None = None) -> list[Filed]:
+    async def carry_out(self, plan: Plan, streamed: DepositedRecord | None = None) -> list[FilingResult]:
         """Store everything, and return the result of each step. ``streamed``: the only step's content is stored.
 
         Raises:
             FilingError: the ledger has not registered a record in time that is to be corrected.
             DepositError, LabelError, LabelKeyError, VaultError: as for ``Deposits.take``.
         """
-        ids, made = Ids(), dict[int, Deposited]()
+        ids, made = Ids(), dict[int, DepositedRecord]()
         if streamed and streamed.transaction:
             made[0] = streamed
             ids |= {step.record: IdKind.RECORD.id(streamed.record) for step in plan.steps if step.record[0] == PLANNED}
@@ -707,7 +709,7 @@ class Storing:
             await self._withdraw_moved(plan, step, each.deposited)
         return filed
 
-    def foresee(self, plan: Plan) -> list[Filed]:
+    def foresee(self, plan: Plan) -> list[FilingResult]:
         """Return the result of each step without storing anything."""
         return [self._filed(plan, step, {}, None, {}, 0) for step in plan.steps]
 
@@ -740,7 +742,7 @@ class Storing:
         first = IdKind.RECORD.id(version) if step.decision.answer in ADDING else ids.get(step.record, step.record)
         lifted = frozenset(map(plan.file.digest, plan.topics[step.record].lifted))
         lifted |= self._known.lifted_in(step.delivery.resource)
-        self._known.keep_new(version, Known(plan.file.patient, first, plan.facts(step, ids), lifted))
+        self._known.keep_new(version, VersionFacts(plan.file.patient, first, plan.facts(step, ids), lifted))
 
     def number_of(self, first: str, version: bytes) -> int:
         """Return the position of a version, from 1. A pending version is the next one."""
@@ -755,8 +757,8 @@ class Storing:
         about: About,
         *,
         content_of: bytes | None = None,
-        known: Known | None = None,
-    ) -> tuple[Deposited, bytes] | None:
+        known: VersionFacts | None = None,
+    ) -> tuple[DepositedRecord, bytes] | None:
         """Correct a record with a stored content: by default its own. Return the new version and the one before it.
 
         ``content_of`` is the version whose content and facts are used. ``known`` replaces those facts. If ``about``
@@ -782,7 +784,7 @@ class Storing:
         made = await self._deposits.take(content, about, remember=lambda new: in_thread(self._known.keep, new, again))
         return made, newest
 
-    async def register_apart(self, version: bytes, known: Known, about: About, is_shut: bool) -> None:
+    async def register_apart(self, version: bytes, known: VersionFacts, about: About, is_shut: bool) -> None:
         """Register the content of a version as a new record, and wait for its commit.
 
         If the old record ``is_shut``, the new one is shut out together with it.
@@ -809,10 +811,10 @@ class Storing:
         while (piece := await in_thread(lambda: next(pieces, None))) is not None:
             yield piece
 
-    async def _add_new(self, plan: Plan, ids: Ids) -> dict[int, Deposited]:
+    async def _add_new(self, plan: Plan, ids: Ids) -> dict[int, DepositedRecord]:
         """Register the new records, and add their ids to ``ids``. Return them by the positions of their steps."""
         left = [(place, step) for place, step in enumerate(plan.steps) if step.decision.answer in ADDING]
-        made = dict[int, Deposited]()
+        made = dict[int, DepositedRecord]()
         is_joint = version_in_force(self._parts.ledger.state) >= DECLARED[RegisterRecords].since
         if not is_joint or (len(plan.steps) == 1 and not plan.steps[0].about.repeats):
             for place, step in left:
@@ -838,7 +840,7 @@ class Storing:
         for step in steps:
             self._keep(plan, step, IdKind.RECORD.parse(ids[step.record]), ids)
 
-    async def _take(self, plan: Plan, step: Step, ids: Ids) -> Deposited:
+    async def _take(self, plan: Plan, step: Step, ids: Ids) -> DepositedRecord:
         """Register one new version in a transaction of its own."""
         about, content = await self.prepare(plan, step, ids), with_records(step.delivery.content, plan.links(step, ids))
         remember, gather = partial(self.remember, plan, step, ids), self._parts.turns.gather
@@ -856,9 +858,9 @@ class Storing:
             stated = {*about.categories, *about.sensitivities}
             await in_thread(denied.keep, about.amends, {*await in_thread(denied.find, about.amends)} - stated)
 
-    async def _tighten(self, plan: Plan, ids: Ids) -> dict[str, tuple[Deposited, bytes]]:
+    async def _tighten(self, plan: Plan, ids: Ids) -> dict[str, tuple[DepositedRecord, bytes]]:
         """Register stored contents again that lack a label or a category. Return the new versions by their records."""
-        stricter = dict[str, tuple[Deposited, bytes]]()
+        stricter = dict[str, tuple[DepositedRecord, bytes]]()
         written = {step.record for step in plan.steps if step.decision.answer in ADDING | CORRECTING}
         others = plan.topics.keys() - written
         for record, (about, known) in (await in_thread(self._missing, plan, others) if others else {}).items():
@@ -871,7 +873,7 @@ class Storing:
                 log.error("the ledger has refused the labels that %s lacks; see: caretrace record review", record)
         return stricter
 
-    def _missing(self, plan: Plan, records: Collection[str]) -> dict[str, tuple[About, Known]]:
+    def _missing(self, plan: Plan, records: Collection[str]) -> dict[str, tuple[About, VersionFacts]]:
         """Return the new filing and the facts of each of these stored records that is not strict enough."""
         copies = {step.record: step.about.categories for step in plan.steps if step.decision.answer == "same"}
         found = {}
@@ -906,7 +908,7 @@ class Storing:
                 if facts != known.facts:
                     self._known.keep(version, changed(known, facts=facts))
 
-    async def _withdraw_moved(self, plan: Plan, step: Step, added: Deposited | None) -> None:
+    async def _withdraw_moved(self, plan: Plan, step: Step, added: DepositedRecord | None) -> None:
         """Withdraw a record in the file that it was moved from, also if an earlier request was interrupted."""
         record = step.delivery.how.record
         if not record or not added or step.decision.answer not in ("moved", "corrected", "same", "older"):
@@ -923,7 +925,7 @@ class Storing:
                 ):
                     await self._require_registered(done[0])
 
-    async def _require_registered(self, made: Deposited) -> None:
+    async def _require_registered(self, made: DepositedRecord) -> None:
         """Wait until the ledger has a version.
 
         Raises:
@@ -955,10 +957,10 @@ class Storing:
         plan: Plan,
         step: Step,
         ids: Ids,
-        made: Deposited | None,
-        stricter: Mapping[str, tuple[Deposited, bytes]],
+        made: DepositedRecord | None,
+        stricter: Mapping[str, tuple[DepositedRecord, bytes]],
         size_bytes: int,
-    ) -> Filed:
+    ) -> FilingResult:
         decision, first, amends = step.decision, ids.get(step.record, step.record), step.about.amends
         size_bytes = size_bytes or len(step.delivery.content)
         if made is None and first in stricter and decision.answer in REPEATING:
@@ -966,9 +968,9 @@ class Storing:
         elif made is None and decision.answer != "ask" and first and not first.startswith(PLANNED):
             versions = plan.file.ids(first) if decision.version < 0 else [*plan.file.versions(first)]
             version = versions[decision.version] if versions else IdKind.RECORD.parse(first)
-            made = Deposited(version, self._deposits.transaction_of(version), size_bytes)
+            made = DepositedRecord(version, self._deposits.transaction_of(version), size_bytes)
         number = self.number_of(first, made.record) if made else 0
-        filed = Filed(
+        filed = FilingResult(
             deposited=made,
             answer=decision.answer,
             first=first if made else "",
@@ -983,7 +985,7 @@ class Storing:
         )
 
 
-def facts_with_names(known: Known, copy: Facts) -> Facts | None:
+def facts_with_names(known: VersionFacts, copy: Facts) -> Facts | None:
     """Add the names of a copy to the facts of a version. Ids that are only positions in a file are left out."""
     facts = known.facts
     if facts is None or len(facts.names) > NAMES_MAX or copy.has_position:

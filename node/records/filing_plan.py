@@ -41,7 +41,7 @@ from node.fhir.topics import GENETICS
 from node.member.threads import in_thread
 from node.records.classification import DeniedTopics, Topics, filed_by, spread
 from node.records.deposits import About, Deposits, is_withdrawal
-from node.records.fact_index import FactIndex, Key, Known, StoredIndex
+from node.records.fact_index import FactIndex, Key, StoredIndex, VersionFacts
 from node.records.held_records import ALL_READ, HeldRecords, denied_records, find_label_key
 from node.records.labels import has_hidden_labels, read_labels
 from node.records.record_identity import (
@@ -85,7 +85,7 @@ _ORIGIN = "index of facts"
 _COMPLETE = b"\x02"
 """The value under ``ALL_READ``. Release 0.5.0 stored 1, also if it had skipped the records of missing blocks."""
 
-_decode = msgspec.msgpack.Decoder(Known).decode
+_decode = msgspec.msgpack.Decoder(VersionFacts).decode
 
 
 class KnownRecords:
@@ -148,7 +148,7 @@ class KnownRecords:
             self._in_use.clear()
             self._indexes.clear()
 
-    def find(self, version: bytes) -> Known | None:
+    def find(self, version: bytes) -> VersionFacts | None:
         """Return what is stored about a version; None if nothing is, or if the file is damaged."""
         try:
             stored = self.data_keys.find_known(FACTS + version)
@@ -157,7 +157,7 @@ class KnownRecords:
             log.error("the facts of record %s are damaged: %s", version.hex(), error)
             return None
 
-    def keep(self, version: bytes, known: Known) -> None:
+    def keep(self, version: bytes, known: VersionFacts) -> None:
         """Store what is known about a version. Call it before the ledger can register the version.
 
         Raises:
@@ -175,17 +175,21 @@ class KnownRecords:
             if index.is_current or index.has(version):
                 index.add(version, known)
 
-    def keep_new(self, version: bytes, known: Known) -> None:
+    def keep_new(self, version: bytes, known: VersionFacts) -> None:
         """Like ``keep``, and make the record findable if it is later delivered for another patient."""
         self.keep(version, known)
         if known.facts and not known.facts.withdrawn:
             for name in _pointers(known.facts):
                 self.data_keys.keep_known(name, IdKind.RECORD.parse(known.first))
 
-    def keep_content(self, version: bytes, patient: bytes, first: str, facts: Facts, resource: Any = None) -> Known:
+    def keep_content(
+        self, version: bytes, patient: bytes, first: str, facts: Facts, resource: Any = None
+    ) -> VersionFacts:
         """Store the facts of a content whose references already name records."""
         records = {name: record for name in facts.references if (record := self.record_named(name, patient))}
-        known = Known(patient, first, keyed(linked(facts, records), self.data_keys.digest), self.lifted_in(resource))
+        known = VersionFacts(
+            patient, first, keyed(linked(facts, records), self.data_keys.digest), self.lifted_in(resource)
+        )
         self.keep_new(version, known)
         return known
 
@@ -233,7 +237,7 @@ class KnownRecords:
                 self.data_keys.forget_known(name)
         self.data_keys.forget_known(FACTS + version)
         # The empty entry also hides the names that an earlier release has stored.
-        self.keep(version, Known(patient, first, None))
+        self.keep(version, VersionFacts(patient, first, None))
         index = self._index(patient)
         with index.changing:
             index.erase()
@@ -315,10 +319,10 @@ class KnownRecords:
                 listed.add(record, known)
         listed.is_current = True
 
-    def _find_or_read(self, record: bytes) -> Known | None:
+    def _find_or_read(self, record: bytes) -> VersionFacts | None:
         return self._learn(record, FactIndex(), {})
 
-    def _learn(self, record: bytes, listed: FactIndex, unopened: dict[int, list[bytes]] | None) -> Known | None:
+    def _learn(self, record: bytes, listed: FactIndex, unopened: dict[int, list[bytes]] | None) -> VersionFacts | None:
         """List a version if it is this member's. If it has no facts yet, read them from its content.
 
         A large picture is only added to ``unopened``, if that is given.
@@ -336,7 +340,7 @@ class KnownRecords:
             listed.add(record, known)
         return known
 
-    def _read(self, record: bytes, entry: RecordEntry, unopened: dict[int, list[bytes]] | None) -> Known | None:
+    def _read(self, record: bytes, entry: RecordEntry, unopened: dict[int, list[bytes]] | None) -> VersionFacts | None:
         size_bytes = self.data_keys.locate(record, entry.pointer, entry.commitment).size_bytes
         pieces = self._held.content(record, entry)
         beginning, resource = next(filter(None, pieces), b""), None
@@ -406,7 +410,7 @@ class PatientFile:
         """Return all stored records, the oldest first."""
         return [document for record in self.stored.all_records() if (document := self.document(record))]
 
-    def versions(self, record: str) -> dict[bytes, Known]:
+    def versions(self, record: str) -> dict[bytes, VersionFacts]:
         """Return the stored versions of a record that have facts, the newest last. Pending ones are included."""
         stored = self.stored.all_versions(record)
         return {each: stored[each] for each in self.ids(record) if each in stored and stored[each].facts}
@@ -432,7 +436,7 @@ class PatientFile:
     def plan(self, record: str, facts: Facts) -> None:
         """Suppose that a record gets a version, so that later entries of the request are compared with it."""
         count = len(self._planned.versions(record))
-        self._planned.add(f"{record} {count}".encode(), Known(self.patient, record, facts))
+        self._planned.add(f"{record} {count}".encode(), VersionFacts(self.patient, record, facts))
         self._documents.pop(record, None)
 
     def near(self, facts: Facts, *more: Key) -> list[Document]:
@@ -548,7 +552,7 @@ class PatientFile:
         records = dict.fromkeys(record for key in keys for index in indexes for record in index.records(key))
         return [document for record in records if (document := self.document(record))]
 
-    def _document(self, record: str, versions: list[Known]) -> Document | None:
+    def _document(self, record: str, versions: list[VersionFacts]) -> Document | None:
         facts = tuple(each.facts for each in versions if each.facts)
         if not facts or versions[-1].is_joined:
             return None

@@ -44,7 +44,7 @@ from node.contracts.entries import (
     acts_for,
     all_names,
 )
-from node.contracts.policy import DAY_MAX, UNDATED, Known, days_of
+from node.contracts.policy import DAY_MAX, UNDATED, RecordFacts, days_of
 from node.contracts.record_state import (
     KINDS,
     VERSIONS_MAX,
@@ -166,7 +166,7 @@ class HeldRecords:
             return self.knowledge().kept(record)
         return None
 
-    def known(self, record: bytes) -> Known | None:
+    def known(self, record: bytes) -> RecordFacts | None:
         """Return ``Knowledge.known`` for a single record."""
         return self.knowledge().known(record)
 
@@ -189,7 +189,7 @@ class KeptRecord(NamedTuple):
     """The location of a record, and everything that counts for decisions about access to it."""
 
     location: Location
-    known: Known
+    known: RecordFacts
 
 
 class Knowledge:
@@ -206,7 +206,7 @@ class Knowledge:
         self._links = cache(partial(load_links, data_keys))
         self._label_key = cache(partial(find_label_key, data_keys))
 
-    def known(self, record: bytes) -> Known | None:
+    def known(self, record: bytes) -> RecordFacts | None:
         """Return what this member knows about a record; None if only the ledger's facts.
 
         Of a record that it does not hold, it knows the marks of label keys, and may know the wholes and parts.
@@ -261,12 +261,12 @@ class Knowledge:
         return KeptRecord(location, more)
 
 
-def _known(entry: RecordEntry, location: Location) -> Known:
+def _known(entry: RecordEntry, location: Location) -> RecordFacts:
     categories, days = read_details(entry, location)
-    return Known(categories=categories, labels=(), days=days)
+    return RecordFacts(categories=categories, labels=(), days=days)
 
 
-def _known_of_correction(state: StateReader, data_keys: DataKeys, record: bytes, entry: RecordEntry) -> Known:
+def _known_of_correction(state: StateReader, data_keys: DataKeys, record: bytes, entry: RecordEntry) -> RecordFacts:
     try:
         return _known(entry, data_keys.locate(record, entry.pointer, entry.commitment))
     except SealError:

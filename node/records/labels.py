@@ -88,8 +88,8 @@ from node.member.context import MemberContext
 from node.member.custodian import (
     DETAIL_CHARACTERS_MAX,
     SERVED_TIMEOUT_S,
+    PeerRefusal,
     PeerUnreachableError,
-    Withheld,
     WithheldError,
 )
 from node.member.followers import CommittedBlock, Follower
@@ -556,8 +556,8 @@ LABEL_REQUEST: Form[LabelRequest] = Form(LabelRequest, 64)
 NEWER_LABEL_REQUEST: Form[HospitalKeyRequest | RuleRequest] = Form(
     HospitalKeyRequest | RuleRequest, SEALED_RULE_BYTES_MAX + 64
 )
-LABEL_ANSWER: Form[LabelKey | WrittenRule | Withheld] = Form(
-    LabelKey | WrittenRule | Withheld, SEALED_RULE_BYTES_MAX + 64
+LABEL_ANSWER: Form[LabelKey | WrittenRule | PeerRefusal] = Form(
+    LabelKey | WrittenRule | PeerRefusal, SEALED_RULE_BYTES_MAX + 64
 )
 
 
@@ -575,8 +575,8 @@ def _decode_request(payload: bytes) -> LabelRequest | HospitalKeyRequest | RuleR
         return NEWER_LABEL_REQUEST.decode(payload)
 
 
-def _withheld(error: "LabelKeyError | DecodeError") -> Withheld:
-    return Withheld(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
+def _withheld(error: "LabelKeyError | DecodeError") -> PeerRefusal:
+    return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
 
 LABEL_SERVICE = PeerService("custody.label", Codec(_decode_request, encode), LABEL_ANSWER, 5.0, _withheld)
@@ -601,7 +601,7 @@ class LabelKeyError(Exception):
         self.code = code
 
 
-class Tagged(NamedTuple):
+class LabelTag(NamedTuple):
     """The tag of a label, and the members whose records have labels that were made with another key."""
 
     tag: bytes
@@ -645,7 +645,7 @@ class Labels:
                 tags.add(mark_of(key))
         return tuple(sorted(tags))
 
-    async def for_rule(self, patient: bytes, sensitivity: str) -> Tagged:
+    async def for_rule(self, patient: bytes, sensitivity: str) -> LabelTag:
         """Return the tag of a label under the patient's key, for programs that write rules themselves.
 
         Raises:
@@ -658,7 +658,7 @@ class Labels:
         key = await self._key(patient, is_for_record=False)
         known, bearers = set(tags_of(key).values()), find_bearers(self._context.state, patient, self._context.now_s())
         strange = {bearer.custodian async for bearer in bearers if bearer.custodian and not bearer.tags <= known}
-        return Tagged(tag_of(key, sensitivity), tuple(sorted(strange)))
+        return LabelTag(tag_of(key, sensitivity), tuple(sorted(strange)))
 
     async def denials(self, patient: bytes) -> tuple[dict[str, Provision], tuple[str, ...]]:
         """Return the exclusion of everybody from each label, and the custodians whose labels such a rule misses.
@@ -708,9 +708,9 @@ class Labels:
             raise LabelKeyError("labels.unreachable", f"no answer from {keeper}") from None
         if isinstance(answer, WrittenRule):
             return answer.sealed
-        if isinstance(answer, Withheld) and answer.code.startswith("bytes."):
+        if isinstance(answer, PeerRefusal) and answer.code.startswith("bytes."):
             raise LabelKeyError("labels.old_release", f"{keeper} runs a release that answers no sealed questions")
-        if isinstance(answer, Withheld) and answer.code in ("labels.not_permitted", "labels.lost"):
+        if isinstance(answer, PeerRefusal) and answer.code in ("labels.not_permitted", "labels.lost"):
             raise LabelKeyError(answer.code, f"{keeper}: {answer.detail}")
         raise LabelKeyError("labels.unreachable", f"{keeper} cannot answer now")
 
@@ -782,7 +782,7 @@ class Labels:
     @LABEL_SERVICE.handler
     async def on_request(
         self, peer: str, request: LabelRequest | HospitalKeyRequest | RuleRequest
-    ) -> LabelKey | WrittenRule | Withheld:
+    ) -> LabelKey | WrittenRule | PeerRefusal:
         """Answer a member that asks for a key of a patient's labels, or passes on a sealed question."""
         try:
             await self._context.catch_up(request.height)
@@ -797,7 +797,7 @@ class Labels:
             return _withheld(error)
         except VaultError as error:
             log.error("a key of labels for %s: %s", peer, error)
-            return Withheld("labels.lost", "this member cannot open the key")
+            return PeerRefusal("labels.lost", "this member cannot open the key")
 
     async def _key_for(self, peer: str, request: LabelRequest | HospitalKeyRequest) -> bytes:
         """Return the key for another member. Only the patient's hospital asks on, so requests cannot go in circles."""
@@ -944,7 +944,7 @@ class Labels:
         """Ask a member for a key; None if it does not have it."""
         about = (patient, self._context.ledger.head.header.height)
         answer = await self._request(member, HospitalKeyRequest(*about) if takes_own else LabelRequest(*about))
-        if isinstance(answer, Withheld):
+        if isinstance(answer, PeerRefusal):
             if answer.code == "labels.not_permitted":
                 raise LabelKeyError(answer.code, f"{member}: {answer.detail}")
             if answer.code == "labels.unreachable":
@@ -960,7 +960,7 @@ class Labels:
 
     async def _request(
         self, member: str, request: LabelRequest | HospitalKeyRequest | RuleRequest
-    ) -> LabelKey | WrittenRule | Withheld | None:
+    ) -> LabelKey | WrittenRule | PeerRefusal | None:
         """Return a member's answer; None if it is malformed."""
         waits_for_line = version_in_force(self._context.state) >= 3 and not isinstance(request, RuleRequest)
         timeout_s = LABEL_SERVICE.timeout_s + (SERVED_TIMEOUT_S if waits_for_line else 0)

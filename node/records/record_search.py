@@ -39,7 +39,7 @@ from node.contracts.entries import (
     all_names,
     present_name,
 )
-from node.contracts.policy import Known
+from node.contracts.policy import RecordFacts
 from node.contracts.protocol import version_in_force
 from node.contracts.record_state import days_within, load_holders, load_kinds, load_versions, serving_members
 from node.contracts.signers import validity
@@ -99,7 +99,7 @@ class SearchRequest(Value, frozen=True, kw_only=True):
     limit: Annotated[int, msgspec.Meta(ge=1, le=FOUND_MAX)]
 
 
-class Found(Value, frozen=True):
+class Match(Value, frozen=True):
     """A record's position in a search, and its FHIR type: empty if it is no resource, None if that is not known."""
 
     position: _Position
@@ -107,7 +107,7 @@ class Found(Value, frozen=True):
     kind: _Name | None
 
 
-SEARCH_ANSWER: Form[tuple[Found, ...] | None] = Form(tuple[Found, ...] | None, FOUND_MAX * 128)
+SEARCH_ANSWER: Form[tuple[Match, ...] | None] = Form(tuple[Match, ...] | None, FOUND_MAX * 128)
 
 
 class RelevanceRequest(Value, frozen=True):
@@ -126,7 +126,7 @@ _Relevances = tuple[tuple[Bytes32, Relevance], ...] | None
 
 
 REQUEST_TIMEOUT_S = 10.0
-SEARCH_SERVICE: PeerService[SearchRequest, tuple[Found, ...] | None] = PeerService(
+SEARCH_SERVICE: PeerService[SearchRequest, tuple[Match, ...] | None] = PeerService(
     "custody.search", Form(SearchRequest, 128 * 1024), SEARCH_ANSWER, REQUEST_TIMEOUT_S, lambda _: None
 )
 RELEVANCE_SERVICE: PeerService[RelevanceRequest, _Relevances] = PeerService(
@@ -141,14 +141,14 @@ FIRST = -(1 << 50)
 LINES_MAX = 100_000
 """How many records are kept in memory. The patients who were searched longest ago are dropped first."""
 
-_Knowledge = Callable[[bytes], Known | None]
+_Knowledge = Callable[[bytes], RecordFacts | None]
 
 
 class Selection(NamedTuple):
     """The first records of a search. ``unsorted`` are all whose position only their content can tell."""
 
-    found: list[Found]
-    unsorted: list[Found]
+    found: list[Match]
+    unsorted: list[Match]
 
 
 @dataclass(slots=True, kw_only=True)
@@ -204,7 +204,7 @@ class Catalogue:
                 nursery.start_soon(ask, member)
         return Selection(heapq.nsmallest(request.limit, selection.found, _rank), selection.unsorted)
 
-    async def _of_peer(self, member: str, request: SearchRequest) -> list[Found] | None:
+    async def _of_peer(self, member: str, request: SearchRequest) -> list[Match] | None:
         answer = await SEARCH_SERVICE.ask(self._context.peers, member, request)
         if answer is None:
             return None
@@ -218,7 +218,7 @@ class Catalogue:
         ]
 
     @SEARCH_SERVICE.handler
-    async def on_request(self, peer: str, request: SearchRequest) -> tuple[Found, ...] | None:
+    async def on_request(self, peer: str, request: SearchRequest) -> tuple[Match, ...] | None:
         """Answer the member whose practitioner searches. Answer None if this node cannot tell."""
         try:
             timing = Timing(request.kind, request.dates, request.order)
@@ -292,7 +292,7 @@ class Catalogue:
             REQUEST_TIMEOUT_S / 2,
         )
 
-    def _own(self, request: SearchRequest, timing: Timing) -> list[Found] | None:
+    def _own(self, request: SearchRequest, timing: Timing) -> list[Match] | None:
         """Return this member's first records; None if it cannot open them now. This blocks on the vault."""
         try:
             return list(islice(self._in_order(request, timing), request.limit))
@@ -300,7 +300,7 @@ class Catalogue:
             log.error("records cannot be sorted for a search: %s", error)
             return None
 
-    def _in_order(self, request: SearchRequest, timing: Timing) -> Iterator[Found]:
+    def _in_order(self, request: SearchRequest, timing: Timing) -> Iterator[Match]:
         """Yield this member's records in order. Open each only when its years, and then its days, let it be next."""
         is_offered, exact, known = self._offer(request), set[bytes](), self._held.knowledge().known
         waiting = list(self._unopened(self._context.member, request, timing, with_letters=True))
@@ -309,7 +309,7 @@ class Catalogue:
             position, name, line = heapq.heappop(waiting)
             record = line.record
             if record in exact:
-                found = Found(position, record, line.kind)
+                found = Match(position, record, line.kind)
                 if _is_after(found, request) and is_offered(record, known):
                     yield found
                 continue
@@ -336,11 +336,11 @@ class Catalogue:
         earliest = timing.earliest_position(line.added_ms, line.filed)
         return max(timing.position(dates), earliest) if earliest is not None and timing.matches(dates) else None
 
-    def _by_ledger(self, member: str, request: SearchRequest, timing: Timing) -> list[Found]:
+    def _by_ledger(self, member: str, request: SearchRequest, timing: Timing) -> list[Match]:
         """Return the records of a member that may match, by what the ledger knows."""
         is_offered, known = self._offer(request), self._held.knowledge().known
         found = (
-            Found(position, line.record, None) for position, _, line in sorted(self._unopened(member, request, timing))
+            Match(position, line.record, None) for position, _, line in sorted(self._unopened(member, request, timing))
         )
         if timing.sorted_by != ADDED:
             return [each for each in found if is_offered(each.record, known)]
@@ -456,11 +456,11 @@ def _lowest_position(line: _Line, kind: str, timing: Timing) -> int | None:
     return FIRST if is_letter and earliest is not None else earliest
 
 
-def _rank(found: Found) -> tuple[int, str]:
+def _rank(found: Match) -> tuple[int, str]:
     return found.position, IdKind.RECORD.id(found.record)
 
 
-def _is_after(found: Found, request: SearchRequest) -> bool:
+def _is_after(found: Match, request: SearchRequest) -> bool:
     return request.after is None or _rank(found) > (request.after[0], IdKind.RECORD.id(request.after[1]))
 
 

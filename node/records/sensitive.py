@@ -6,7 +6,7 @@ from functools import partial
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from node.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry
-from node.contracts.policy import Aspects, Known
+from node.contracts.policy import Aspects, RecordFacts
 from node.contracts.record_state import load_holders, load_known, load_versions
 from node.records.labels import CHAIN_LENGTH_MAX
 from node.views.rendering import chain
@@ -28,7 +28,7 @@ def find_topics(
     state: StateReader,
     records: Iterable[tuple[bytes, RecordEntry]],
     denials: Mapping[str, Provision],
-    known: Callable[[bytes], Known | None],
+    known: Callable[[bytes], RecordFacts | None],
 ) -> dict[bytes, list[str]]:
     """Return, for each sensitive record, the topics whose exclusion would shut it. This blocks on the disk.
 

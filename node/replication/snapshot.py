@@ -48,13 +48,13 @@ from storage.snapshot import (
     FOUNDATION,
     PART_BYTES_MAX,
     Arriving,
-    Checked,
     Foundation,
     HeldSnapshot,
     HistoryMismatchError,
     Part,
     SeenList,
     SnapshotError,
+    VerifiedBlock,
     add_below,
     check_foundation,
     check_past_block,
@@ -81,7 +81,7 @@ SWEEP_EVERY_S = 5.0
 
 
 @dataclass(slots=True)
-class _Held:
+class _SnapshotLease:
     snapshot: HeldSnapshot
     made_at: float
     used_at: float
@@ -104,7 +104,7 @@ class Snapshots:
         """Serve ``chain`` over ``network``."""
         self._chain = chain
         self._network = network
-        self._held: dict[int, _Held] = {}
+        self._held: dict[int, _SnapshotLease] = {}
         self._turn = trio.CapacityLimiter(1)
 
     def serve(self) -> None:
@@ -133,7 +133,7 @@ class Snapshots:
             while len(self._held) >= HELD_MAX:
                 del self._held[min(self._held, key=lambda height: self._held[height].used_at)]
             depth = self._chain.genesis.body.tree_depth
-            newest = self._held[head.height] = _Held(HeldSnapshot(self._chain.ledger, depth), now, now)
+            newest = self._held[head.height] = _SnapshotLease(HeldSnapshot(self._chain.ledger, depth), now, now)
         newest.used_at = now
         return encode(newest.snapshot.foundation)
 
@@ -558,7 +558,7 @@ RECEIPTS_KEPT_MAX = 4096
 
 async def _request_block(
     network: Carrier, peer: str, height: int, link: tuple[bytes, bytes] | None, epochs: Epochs, timeout_s: float
-) -> Checked:
+) -> VerifiedBlock:
     """Request one past block from a member, and check it as ``check_past_block`` does.
 
     Raises:
@@ -583,7 +583,7 @@ class PastBlocks:
         """Fetch over ``network``."""
         self._chain = chain
         self._network = network
-        self._blocks: OrderedDict[int, Checked] = OrderedDict()
+        self._blocks: OrderedDict[int, VerifiedBlock] = OrderedDict()
         self._proofs = Receipts(lambda height: self._blocks[height].block)
         self._receipts: OrderedDict[bytes, bytes] = OrderedDict()
 
@@ -603,7 +603,7 @@ class PastBlocks:
         """Return the receipt of a transaction that ``creator`` has found lately."""
         return self._receipts.get(tx_id)
 
-    async def _fetch(self, height: int) -> Checked | None:
+    async def _fetch(self, height: int) -> VerifiedBlock | None:
         for peer in self._network.statuses():
             if not peer.connected:
                 continue

@@ -20,7 +20,7 @@ from node.contracts.signers import validity
 from node.contracts.study import hospital_of
 from node.contracts.study_export import EXPORT_LENGTHS, researcher_of, why_closed
 from node.member.context import MemberContext
-from node.member.custodian import DETAIL_CHARACTERS_MAX, Withheld, WithheldError
+from node.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, WithheldError
 from node.member.peer_service import PeerService
 from node.member.threads import in_thread
 from node.records.access import Gatekeeper
@@ -53,8 +53,8 @@ class ExportAnswer(Value, frozen=True, tag="answer"):
     height: Uint
 
 
-EXPORT_SERVICE: PeerService[ExportRequest, ExportAnswer | Withheld] = PeerService(
-    "custody.study-export", Form(ExportRequest, 128), Form(ExportAnswer | Withheld, SEALED_BYTES_MAX + 128), 120.0
+EXPORT_SERVICE: PeerService[ExportRequest, ExportAnswer | PeerRefusal] = PeerService(
+    "custody.study-export", Form(ExportRequest, 128), Form(ExportAnswer | PeerRefusal, SEALED_BYTES_MAX + 128), 120.0
 )
 _Secrets = tuple[tuple[Bytes32, Bytes32], ...]
 _SECRETS: Form[_Secrets] = Form(_Secrets, PLACES_TOGETHER * 72)
@@ -90,18 +90,18 @@ class Exports:
         answer = await EXPORT_SERVICE.ask(self._context.peers, member, request)
         if answer is None:
             raise WithheldError("research.unreachable", f"no answer from {member}")
-        if isinstance(answer, Withheld):
+        if isinstance(answer, PeerRefusal):
             raise WithheldError(answer.code, f"{member}: {answer.detail}")
         await self._gatekeeper.be_ready(answer.height)
         return answer.data
 
     @EXPORT_SERVICE.handler
-    async def on_request(self, peer: str, request: ExportRequest) -> ExportAnswer | Withheld:
+    async def on_request(self, peer: str, request: ExportRequest) -> ExportAnswer | PeerRefusal:
         """Answer another member."""
         try:
             return ExportAnswer(await self._answer(peer, request), self._context.ledger.head.header.height)
         except WithheldError as error:
-            return Withheld(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
+            return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
     async def _answer(self, peer: str, request: ExportRequest) -> bytes:
         await self._gatekeeper.be_ready(request.height)

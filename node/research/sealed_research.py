@@ -47,7 +47,7 @@ _SECRET_BYTES = 32
 _END = b"\x80"
 
 
-class Listed(Value, frozen=True):
+class ListedParticipant(Value, frozen=True):
     """A participant in a hospital's list. ``is_named`` says that the ledger shows them as a participant."""
 
     patient: Bytes32
@@ -67,7 +67,7 @@ _RULE_WITH_SECRETS: Form[tuple[ResearchRule, tuple[Bytes32, ...]]] = Form(
     tuple[ResearchRule, tuple[Bytes32, ...]], CHOICE_BYTES_MAX
 )
 _TICKET: Form[Ticket | None] = Form(Ticket | None, TICKET_BYTES)
-_LIST: Form[tuple[Listed, ...]] = Form(tuple[Listed, ...], (LIST_PATIENTS_MAX + 1) * LISTED_BYTES)
+_LIST: Form[tuple[ListedParticipant, ...]] = Form(tuple[ListedParticipant, ...], (LIST_PATIENTS_MAX + 1) * LISTED_BYTES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -200,12 +200,12 @@ def open_ticket(key: bytes, sealed: bytes, study: bytes, patient: bytes) -> Tick
     return _TICKET.decode(_unpadded(open_research([key], sealed, b"ticket" + study + patient)))
 
 
-def seal_list(researcher: bytes, listed: Sequence[Listed], study: bytes, candidates: int) -> bytes:
+def seal_list(researcher: bytes, listed: Sequence[ListedParticipant], study: bytes, candidates: int) -> bytes:
     """Seal participants to a researcher's X25519 key. The length depends only on the number of ``candidates``."""
     return seal_research(researcher, _padded(encode(listed), (candidates + 1) * LISTED_BYTES), b"list" + study)
 
 
-def open_list(key: bytes, sealed: bytes, study: bytes) -> tuple[Listed, ...]:
+def open_list(key: bytes, sealed: bytes, study: bytes) -> tuple[ListedParticipant, ...]:
     """Open a part of a hospital's list of participants.
 
     Raises:

@@ -10,7 +10,7 @@ from caretrace.protocol.study import Dates
 from node.contracts.entries import PEOPLE, STUDIES, AccessEntry, RecordEntry
 from node.contracts.study import plan_of
 from node.member.context import MemberContext
-from node.member.custodian import DETAIL_CHARACTERS_MAX, Withheld, WithheldError
+from node.member.custodian import DETAIL_CHARACTERS_MAX, PeerRefusal, WithheldError
 from node.member.peer_service import PeerService
 from node.records.access import KEY_REQUEST, KEY_TIMEOUT_S, Gatekeeper, KeyRequest, Reader
 from node.research.sealed_views import SEALED_BYTES_MAX, SingleView, seal_signed
@@ -26,8 +26,8 @@ class ReleasedView(Value, frozen=True, tag="view"):
     height: Uint
 
 
-VIEW_SERVICE: PeerService[KeyRequest, ReleasedView | Withheld] = PeerService(
-    "custody.study-view", KEY_REQUEST, Form(ReleasedView | Withheld, SEALED_BYTES_MAX + 128), KEY_TIMEOUT_S
+VIEW_SERVICE: PeerService[KeyRequest, ReleasedView | PeerRefusal] = PeerService(
+    "custody.study-view", KEY_REQUEST, Form(ReleasedView | PeerRefusal, SEALED_BYTES_MAX + 128), KEY_TIMEOUT_S
 )
 
 
@@ -50,12 +50,12 @@ class SingleViews:
         return await self._reader.fetch_served(access, VIEW_SERVICE, self._release)
 
     @VIEW_SERVICE.handler
-    async def on_request(self, peer: str, request: KeyRequest) -> ReleasedView | Withheld:
+    async def on_request(self, peer: str, request: KeyRequest) -> ReleasedView | PeerRefusal:
         """Answer the node of a researcher."""
         try:
             return await self._release(peer, request)
         except WithheldError as error:
-            return Withheld(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
+            return PeerRefusal(error.code, str(error)[:DETAIL_CHARACTERS_MAX])
 
     async def _release(self, peer: str, request: KeyRequest) -> ReleasedView:
         def make(permit: AccessEntry, record: RecordEntry) -> bytes:

@@ -53,7 +53,7 @@ from node.research.sealed_research import (
     Choices,
     FiledRule,
     FiledStudy,
-    Listed,
+    ListedParticipant,
     ReaderSecret,
     ResearchFile,
     open_choices,
@@ -254,7 +254,7 @@ class Matching:
 
         candidates = list(islice(self.candidates(state, question.part * LIST_PATIENTS_MAX), LIST_PATIENTS_MAX))
         listed = [
-            Listed(patient, _sealing_key(state, patient), is_named(state, question.study, patient))
+            ListedParticipant(patient, _sealing_key(state, patient), is_named(state, question.study, patient))
             for patient in filter(takes_part, candidates)
         ]
         counted = 0 if question.part else self._parameters.study_count_min

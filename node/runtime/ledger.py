@@ -49,7 +49,7 @@ LEDGER_FOLDER = "ledger"
 
 
 @dataclass(frozen=True, slots=True)
-class Opened:
+class OpenLedger:
     """The open ledger and vote log. They must be closed again.
 
     If the vote log is ahead of the ledger, ``vote_log`` is None, and ``votes_height`` is the height in that log.
@@ -62,7 +62,7 @@ class Opened:
 
 
 @contextmanager
-def opened(data: Path, genesis: Genesis, node_key: bytes) -> Iterator[Opened]:
+def opened(data: Path, genesis: Genesis, node_key: bytes) -> Iterator[OpenLedger]:
     """Open ledger and vote log. If the vote log may lack votes, leave it closed: the node then follows without voting.
 
     Raises:
@@ -81,7 +81,7 @@ def opened(data: Path, genesis: Genesis, node_key: bytes) -> Iterator[Opened]:
             log.warning("the vote log: %s; this node follows, and votes again once it has caught up with it", error)
         except VoteLogError as error:
             log.error("the vote log: %s; this node follows, and votes again only with a new node key", error)
-        yield Opened(ledger, vote_log, votes_height)
+        yield OpenLedger(ledger, vote_log, votes_height)
     finally:
         if vote_log is not None:
             vote_log.close()

@@ -22,7 +22,7 @@ from node.fhir.people import PatientNames, traits_of
 from node.member.custodian import why_refused
 from node.member.threads import in_thread
 from node.records.deposits import About, DepositError
-from node.records.filing import COMMIT_S, Entry, Filed, Filing, FilingParts, Storing, Wishes, require_same_person
+from node.records.filing import COMMIT_S, Entry, Filing, FilingParts, FilingResult, Storing, Wishes, require_same_person
 from node.records.filing_plan import Delivery, DeliveryError, FilingError, Obstacle, PatientFile
 from node.records.labels import LabelError
 from node.records.record_identity import How
@@ -213,7 +213,7 @@ class Intake:
             else:
                 self._note(target, resource, filed, digest_of(resources[resource.name]), tally)
 
-    def _note(self, target: Target, resource: _Resource, filed: Filed, digest: str, tally: Tally) -> None:
+    def _note(self, target: Target, resource: _Resource, filed: FilingResult, digest: str, tally: Tally) -> None:
         if filed.answer == "ask":
             tally.problems.append(self.problem(resource.name, "record.unclear", filed.why, filed.candidates))
             return

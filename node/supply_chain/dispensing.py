@@ -33,7 +33,7 @@ from node.contracts.protocol import version_in_force
 from node.member.context import MemberContext
 from node.member.followers import Follower
 from node.supply_chain.operations import Mistakes
-from node.supply_chain.sending import Done, Sending, Settlement
+from node.supply_chain.sending import Sending, Settlement, Submission
 from node.supply_chain.serials import Unit, is_placeholder
 from node.supply_chain.stock import (
     SALT_BYTES,
@@ -84,7 +84,7 @@ class Counter:
 
     async def dispense(
         self, pack: Pack, patient: bytes, *, implanted_by: str | None = None, given_s: int | None = None
-    ) -> Done:
+    ) -> Submission:
         """Give a pack to a patient, named by DID. The ledger gets a commitment to the DID, and the book its opening.
 
         With ``implanted_by``, which is this member's name, the book also lists the pack as an implant.
@@ -109,10 +109,10 @@ class Counter:
         call = Dispense(held.holding, unit.series, unit.number, commitment)
         if given_s is not None and version_in_force(self._ledger.state) >= 3:
             late = DispenseLate(held.holding, unit.series, unit.number, commitment, given_s)
-            return Done(await self._sending.as_holder("product.dispense/2", late, [held.key], note), held.holding)
-        return Done(await self._sending.as_holder("product.dispense", call, [held.key], note), held.holding)
+            return Submission(await self._sending.as_holder("product.dispense/2", late, [held.key], note), held.holding)
+        return Submission(await self._sending.as_holder("product.dispense", call, [held.key], note), held.holding)
 
-    async def issue(self, packs: Sequence[Pack], ward: str) -> list[Done]:
+    async def issue(self, packs: Sequence[Pack], ward: str) -> list[Submission]:
         """Dispense packs to a ward. All are checked first, so that one unusable pack stops the others too.
 
         Raises:
@@ -121,7 +121,7 @@ class Counter:
         for pack in packs:
             self.check_usable(pack)
         recipient, limit = self._book.ward(ward), trio.CapacityLimiter(TOGETHER_MAX)
-        done, refused = list[Done](), list[TradeError]()
+        done, refused = list[Submission](), list[TradeError]()
 
         async def give(pack: Pack) -> None:
             async with limit:
@@ -160,7 +160,7 @@ class Counter:
         if (code := _REFUSALS.get(shown.verdict)) is not None:
             raise TradeError(code, f"{pack} of {pack.gtin}: {REFUSALS[code].words}", "serial")
 
-    async def take_back(self, pack: Pack) -> Done:
+    async def take_back(self, pack: Pack) -> Submission:
         """Take back a pack that was dispensed here.
 
         Raises:
@@ -172,7 +172,7 @@ class Counter:
             self._book.note_holding(derived_id(tx_id), [unit.series])
 
         tx_id = await self._sending.as_holder("product.take_back", TakeBack(*unit), [holder], note)
-        return Done(tx_id, derived_id(tx_id), derived_id(tx_id, 1))
+        return Submission(tx_id, derived_id(tx_id), derived_id(tx_id, 1))
 
     def dispensed_by(self, pack: Pack) -> bytes:
         """Return the key of this member that held a pack until it was dispensed.
@@ -185,7 +185,7 @@ class Counter:
             raise TradeError("product.not_dispensed", f"this member has not dispensed {pack}", "serial")
         return dispensed.holder
 
-    async def decommission(self, packs: Sequence[Pack], ending: Ending) -> list[Done]:
+    async def decommission(self, packs: Sequence[Pack], ending: Ending) -> list[Submission]:
         """Take packs out of use for good, with one call for each holding and series.
 
         Raises:
@@ -200,10 +200,10 @@ class Counter:
                 self._book.note_ending(derived_id(tx_id), part.series, part.runs)
 
             tx_id = await self._sending.as_holder("product.decommission", Decommission(part, ending), [key], note)
-            done.append(Done(tx_id, part.holding))
+            done.append(Submission(tx_id, part.holding))
         return done
 
-    async def scan(self, pack: Pack) -> Done:
+    async def scan(self, pack: Pack) -> Submission:
         """Report that this member has a pack in hand: as its holder, or in its own name if it is not.
 
         Raises:
@@ -219,11 +219,11 @@ class Counter:
             raise TradeError("product.not_holder", "this member has shipped it, and nobody has received it", "serial")
         held = self._stock.find(unit, arriving=True)
         if held is None:
-            return Done(await self._sending.in_own_name("product.scan", Scan(None, *unit)))
+            return Submission(await self._sending.in_own_name("product.scan", Scan(None, *unit)))
         call = Scan(held.holding, *unit)
-        return Done(await self._sending.as_holder("product.scan", call, [held.key]), held.holding)
+        return Submission(await self._sending.as_holder("product.scan", call, [held.key]), held.holding)
 
-    async def put_aside(self, packs: Sequence[Pack], reason: Reason) -> list[Done]:
+    async def put_aside(self, packs: Sequence[Pack], reason: Reason) -> list[Submission]:
         """Put packs into quarantine: those that are held here, or any of a lot that this member makes or oversees.
 
         Raises:
@@ -241,7 +241,7 @@ class Counter:
                     tx_id = await self._sending.in_own_name("product.quarantine", call)
                 else:
                     tx_id = await self._sending.as_holder("product.quarantine", call, [place[1]])
-                done.append(Done(tx_id, quarantine=derived_id(tx_id)))
+                done.append(Submission(tx_id, quarantine=derived_id(tx_id)))
         return done
 
     def _places_to_put_aside(self, packs: Sequence[Pack]) -> list[tuple[tuple[bytes, bytes] | None, bytes, Runs]]:
@@ -272,15 +272,15 @@ class Counter:
         assert entry is not None, "units that were found were commissioned"
         return entry
 
-    async def resolve(self, quarantine: bytes, finding: Finding) -> Done:
+    async def resolve(self, quarantine: bytes, finding: Finding) -> Submission:
         """Decide about packs in quarantine, as their maker or a regulator.
 
         Raises:
             TradeError: this node rejects the call.
         """
-        return Done(await self._sending.in_own_name("product.resolve", Resolve(quarantine, finding)))
+        return Submission(await self._sending.in_own_name("product.resolve", Resolve(quarantine, finding)))
 
-    async def recall(self, gtin: str, lot: str, packs: Sequence[Pack], level: Level) -> list[Done]:
+    async def recall(self, gtin: str, lot: str, packs: Sequence[Pack], level: Level) -> list[Submission]:
         """Recall a lot, or only some packs of it, as its maker or a regulator.
 
         Nobody can tell packs without serial numbers apart, so their recall concerns the whole lot.
@@ -289,11 +289,11 @@ class Counter:
             TradeError: one of the packs was never commissioned.
         """
         if not packs or is_placeholder(packs[0].serial):
-            return [Done(await self._sending.in_own_name("product.recall", Recall(gtin, lot, None, (), level)))]
+            return [Submission(await self._sending.in_own_name("product.recall", Recall(gtin, lot, None, (), level)))]
         named = await trio.to_thread.run_sync(lambda: runs_by_series(map(self._stock.unit, packs)))
         new = {series: without(runs, self._series(series).recalled) for series, runs in named.items()}
         return [
-            Done(await self._sending.in_own_name("product.recall", Recall(gtin, lot, series, some, level)))
+            Submission(await self._sending.in_own_name("product.recall", Recall(gtin, lot, series, some, level)))
             for series, runs in (new if any(new.values()) else named).items()
             for some in in_calls(runs)
         ]

@@ -33,7 +33,7 @@ from node.member.peer_service import RAW, PeerService, or_empty
 from node.records.record_search import Listings, wait_until_noted
 from node.supply_chain.dispensing import Counter, patient_commitment
 from node.supply_chain.lot_stock import LotStock
-from node.supply_chain.sending import Done
+from node.supply_chain.sending import Submission
 from node.supply_chain.serials import Serials, Unit
 from node.supply_chain.stock import LotImplant, Pack, Recipient, StockStore, TradeError, check_expiry
 from node.views.rendering import show_time_ms
@@ -118,7 +118,7 @@ class Implants:
         self._counter = counter
         self._listings = listings
 
-    async def implant(self, pack: Pack, patient: bytes) -> Done:
+    async def implant(self, pack: Pack, patient: bytes) -> Submission:
         """Dispense a device to the patient who gets it, and follow it.
 
         Raises:

@@ -65,7 +65,7 @@ from node.member.custodian import PeerUnreachableError
 from node.member.peer_service import RAW, PeerService
 from node.supply_chain.deliveries import DELIVERY_SERVICE, KEY_SERVICE
 from node.supply_chain.lot_stock import LotStock
-from node.supply_chain.sending import Done, Sending, Settlement
+from node.supply_chain.sending import Sending, Settlement, Submission
 from node.supply_chain.serials import SERIALS, Serials, Unit, is_placeholder, root_of
 from node.supply_chain.stock import (
     DELIVERY_BYTES_MAX,
@@ -123,7 +123,7 @@ class Shipping:
         self._lots = lots
         self._commissioned: dict[bytes, tuple[bytes, int]] = {}
 
-    async def commission(self, gtin: str, lot: str, expiry_s: int, serials: Sequence[str]) -> Done:
+    async def commission(self, gtin: str, lot: str, expiry_s: int, serials: Sequence[str]) -> Submission:
         """Commission units, in the order in which they are packed.
 
         Raises:
@@ -141,7 +141,7 @@ class Shipping:
             "product.commission", Commission(gtin, lot, expiry_s, root, len(listed), key), note
         )
         self._commissioned[series] = (tx_id, self._sending.not_after_s)
-        return Done(tx_id, derived_id(tx_id))
+        return Submission(tx_id, derived_id(tx_id))
 
     async def check_commission(self, gtin: str, lot: str, expiry_s: int, serials: Sequence[str]) -> None:
         """Check new units as the ledger does, without commissioning them.
@@ -191,7 +191,7 @@ class Shipping:
         is_pending = self._context.ledger.head.header.time_ms <= not_after_s * 1000
         return is_pending and self._context.ledger.locate(tx_id) is None
 
-    async def pack(self, packs: Sequence[Pack], containers: Sequence[str], sscc: str) -> Done:
+    async def pack(self, packs: Sequence[Pack], containers: Sequence[str], sscc: str) -> Submission:
         """Pack packs and containers into a new closed container with a label.
 
         Raises:
@@ -204,7 +204,7 @@ class Shipping:
             raise TradeError("product.nothing", "name the packs or containers", "goods")
         return await trio.to_thread.run_sync(self._stock.select, packs, containers)
 
-    async def close(self, selection: Selection, sscc: str) -> Done:
+    async def close(self, selection: Selection, sscc: str) -> Submission:
         """Pack selected goods into a new closed container with a label.
 
         Raises:
@@ -212,7 +212,7 @@ class Shipping:
         """
         note = partial(self._note_made, selection, sscc)
         tx_id = await self._sending.as_holder("product.pack", PackCall(selection.goods), selection.keys, note)
-        return Done(tx_id, derived_id(tx_id))
+        return Submission(tx_id, derived_id(tx_id))
 
     async def _note_made(self, selection: Selection, sscc: str | None, tx_id: bytes) -> None:
         lineage = self._lineage_of(selection)
@@ -224,16 +224,18 @@ class Shipping:
         sources = {*(part.holding for part in selection.goods.parts), *selection.goods.holdings}
         return {shipment for source in sources for shipment in self._book.lineage_of(source)}
 
-    async def unpack(self, sscc: str) -> Done:
+    async def unpack(self, sscc: str) -> Submission:
         """Open a container.
 
         Raises:
             TradeError: this member does not hold it.
         """
         held = self._stock.container(sscc)
-        return Done(await self._sending.as_holder("product.unpack", Unpack(held.holding), [held.key]), held.holding)
+        return Submission(
+            await self._sending.as_holder("product.unpack", Unpack(held.holding), [held.key]), held.holding
+        )
 
-    async def ship(self, packs: Sequence[Pack], containers: Sequence[str], to: str, agreed: Agreement) -> Done:
+    async def ship(self, packs: Sequence[Pack], containers: Sequence[str], to: str, agreed: Agreement) -> Submission:
         """Ship goods to another member. Its node provides the key that will hold them.
 
         Raises:
@@ -267,7 +269,7 @@ class Shipping:
 
     async def send(
         self, selection: Selection, to: str, agreed: Agreement, receiver: bytes, *, back: bool = False
-    ) -> Done:
+    ) -> Submission:
         """Ship selected goods to another member, whose key ``receiver`` will hold them.
 
         With ``back``, they are unusable goods, and the receiver approves their return by paying for the call.
@@ -292,7 +294,7 @@ class Shipping:
 
         method, payer = ("product.send_back", to) if back else ("product.ship", None)
         tx_id = await self._sending.as_holder(method, call, selection.keys, note, paid_by=payer)
-        return Done(tx_id, derived_id(tx_id))
+        return Submission(tx_id, derived_id(tx_id))
 
     async def key_from(self, member: str) -> bytes:
         """Ask a member's node for a new key that will hold the goods shipped to it.
@@ -317,7 +319,7 @@ class Shipping:
         found = (EarlierShipment(shipment, terms.without_price()) for shipment, terms in known if terms is not None)
         return tuple(found)[:LINEAGE_MAX]
 
-    async def receive(self, shipment: bytes, *, accept: bool) -> Done:
+    async def receive(self, shipment: bytes, *, accept: bool) -> Submission:
         """Accept a shipment, or send it back.
 
         Raises:
@@ -327,7 +329,7 @@ class Shipping:
         if entry is None or entry.transfer is None or not self._book.is_own(entry.transfer.receiver):
             raise TradeError("product.not_receiver", "no such shipment is on its way to this member", "shipment")
         key = entry.transfer.receiver
-        return Done(await self._sending.as_holder("product.receive", Receive(shipment, accept), [key]), shipment)
+        return Submission(await self._sending.as_holder("product.receive", Receive(shipment, accept), [key]), shipment)
 
 
 # --- Answering a part of a shipment -----------------------------------------------------------------------------------
@@ -416,7 +418,7 @@ class PartialReceipts:
             inner, holding = holding, entry.inside
         return holding, inner
 
-    async def receive(self, shipment: bytes, things: Things) -> list[Done]:
+    async def receive(self, shipment: bytes, things: Things) -> list[Submission]:
         """Accept a part of a shipment. The rest stays in transit; under protocol version 0 it goes back to its sender.
 
         Raises:
@@ -441,7 +443,7 @@ class PartialReceipts:
         returned = await self._desk.send(Selection(rest, (transfer.receiver,)), sender, agreed, back)
         return [returned, accepted]
 
-    async def cancel(self, shipment: bytes, things: Things) -> list[Done]:
+    async def cancel(self, shipment: bytes, things: Things) -> list[Submission]:
         """Take back goods of a shipment that never left: the named ones, or all.
 
         Under protocol version 0 only the receiver can send a shipment back. So this node asks the receiver's node, and
@@ -461,7 +463,7 @@ class PartialReceipts:
             return [await self._split(shipment, goods, entry.holder)]
         return await self._ship_again(shipment, entry, Selection(rest, (entry.holder,)))
 
-    async def report_loss(self, shipment: bytes) -> list[Done]:
+    async def report_loss(self, shipment: bytes) -> list[Submission]:
         """Put all packs that are still on their way in a shipment into quarantine, as its sender or its receiver.
 
         Raises:
@@ -483,16 +485,16 @@ class PartialReceipts:
         if not calls:
             raise TradeError("product.quarantined", "all packs of this shipment are already in quarantine", "shipment")
         ids = [await self._sending.as_holder("product.quarantine", call, [key]) for call in calls]
-        return [Done(tx_id, shipment, derived_id(tx_id)) for tx_id in ids]
+        return [Submission(tx_id, shipment, derived_id(tx_id)) for tx_id in ids]
 
-    async def _ship_again(self, shipment: bytes, entry: HoldingEntry, rest: Selection) -> list[Done]:
+    async def _ship_again(self, shipment: bytes, entry: HoldingEntry, rest: Selection) -> list[Submission]:
         """Ask the receiver to send a shipment back, and ship the rest of it again on the same terms."""
         terms = self._book.terms_of(shipment)
         assert terms is not None, "the sender has noted the terms"
         assert entry.transfer is not None, "the shipment is in transit"
         receiver, price = terms.parties.receiver, terms.price
         key = await self._desk.key_from(receiver)
-        done = [Done(await self._sent_back_by(receiver, shipment), shipment)]
+        done = [Submission(await self._sent_back_by(receiver, shipment), shipment)]
         if rest.goods.parts or rest.goods.holdings:
             text = price.price if isinstance(price, Price) else ""
             agreed = Agreement(terms.parties.documents, text, entry.transfer.until_ms // 1000)
@@ -529,13 +531,13 @@ class PartialReceipts:
         log.info("%s cancelled a shipment", peer)
         return returned.transaction
 
-    async def _split(self, shipment: bytes, goods: Goods, key: bytes) -> Done:
+    async def _split(self, shipment: bytes, goods: Goods, key: bytes) -> Submission:
         async def note(tx_id: bytes) -> None:
             series = {part.series for part in goods.parts}
             self._book.note_holding(derived_id(tx_id), series, self._book.lineage_of(shipment))
 
         tx_id = await self._sending.as_holder("product.split", Split(shipment, goods), [key], note)
-        return Done(tx_id, shipment)
+        return Submission(tx_id, shipment)
 
     def _entry(self, shipment: bytes) -> HoldingEntry:
         entry = HOLDINGS.get(self._context.state, shipment)
@@ -571,7 +573,7 @@ class Contents:
         self._desk = desk
         self._settlement = settlement
 
-    async def put_in(self, packs: Sequence[Pack], containers: Sequence[str], sscc: str) -> list[Done]:
+    async def put_in(self, packs: Sequence[Pack], containers: Sequence[str], sscc: str) -> list[Submission]:
         """Put goods into a container: the closed one that has this label here, or a new one.
 
         Raises:
@@ -596,7 +598,7 @@ class Contents:
         goods = Goods(inside.parts + added.goods.parts, inside.holdings + added.goods.holdings)
         return Selection(goods, tuple(dict.fromkeys((held.key, *added.keys))))
 
-    async def take_out(self, packs: Sequence[Pack], containers: Sequence[str], sscc: str) -> list[Done]:
+    async def take_out(self, packs: Sequence[Pack], containers: Sequence[str], sscc: str) -> list[Submission]:
         """Take goods out of a closed container, and close it again unless it is empty.
 
         Raises:
@@ -622,7 +624,7 @@ class Contents:
         goods = goods_of(held.holding, left, tuple(each for each in held.entry.holdings if each not in taken))
         return Selection(goods, (held.key,))
 
-    async def _refill(self, selection: Selection, sscc: str) -> list[Done]:
+    async def _refill(self, selection: Selection, sscc: str) -> list[Submission]:
         if not selection.goods.parts and not selection.goods.holdings:
             return [await self._desk.unpack(sscc)]
         check_keys(selection.keys)
@@ -695,7 +697,7 @@ class Containers:
             raise TradeError("product.not_holder", detail, "sscc")
         return list(self._stock.inside([max(found)[1]]))
 
-    async def recall(self, sscc: str, level: Level) -> list[Done]:
+    async def recall(self, sscc: str, level: Level) -> list[Submission]:
         """Recall all packs in a container, as their maker or a regulator. Without serial numbers, recall their lots.
 
         Raises:
@@ -714,9 +716,9 @@ class Containers:
                 ]
             elif lot.level is None:
                 calls.append(Recall(lot.gtin, lot.lot, None, (), level))
-        return [Done(await self._sending.in_own_name("product.recall", call)) for call in dict.fromkeys(calls)]
+        return [Submission(await self._sending.in_own_name("product.recall", call)) for call in dict.fromkeys(calls)]
 
-    async def put_aside(self, sscc: str, reason: Reason) -> list[Done]:
+    async def put_aside(self, sscc: str, reason: Reason) -> list[Submission]:
         """Put all packs in a container into quarantine. From protocol version 3 on, it may be on its way.
 
         Raises:
@@ -736,7 +738,7 @@ class Containers:
                 tx_id = await self._sending.in_own_name("product.quarantine", call)
             else:
                 tx_id = await self._sending.as_holder("product.quarantine", call, [key])
-            done.append(Done(tx_id, quarantine=derived_id(tx_id)))
+            done.append(Submission(tx_id, quarantine=derived_id(tx_id)))
         return done
 
     def _key_for(self, sscc: str, entry: HoldingEntry, lot: LotEntry) -> bytes | None:
@@ -759,23 +761,23 @@ class Containers:
             raise TradeError("product.in_container", f"unpack the container {label} first", "sscc")
         return key
 
-    async def destroy(self, sscc: str) -> list[Done]:
+    async def destroy(self, sscc: str) -> list[Submission]:
         """Open a container and all containers in it, and decommission every pack as destroyed.
 
         Raises:
             TradeError: this member does not hold the container.
         """
         key = self._stock.container(sscc).key
-        inside, done = self.closed(sscc), list[Done]()
+        inside, done = self.closed(sscc), list[Submission]()
         for holding, entry in inside:
             if entry.is_closed:
                 tx_id = await self._sending.as_holder("product.unpack", Unpack(holding), [key])
                 await self._settlement.wait_for(tx_id)
-                done.append(Done(tx_id, holding))
+                done.append(Submission(tx_id, holding))
         for holding, entry in inside:
             for part in _parts_in(holding, entry):
                 tx_id = await self._sending.as_holder("product.decommission", Decommission(part, "destroyed"), [key])
-                done.append(Done(tx_id, holding))
+                done.append(Submission(tx_id, holding))
         return done
 
 
@@ -804,7 +806,7 @@ class Lots:
         """Whether the network's protocol version has these calls."""
         return version_in_force(self._ledger.state) >= 3
 
-    async def correct(self, pack: Pack, lot: str, expiry_s: int | None) -> Done:
+    async def correct(self, pack: Pack, lot: str, expiry_s: int | None) -> Submission:
         """Move a pack, and all packs commissioned with it, to another lot. Without ``expiry_s``, the expiry stays.
 
         Raises:
@@ -814,9 +816,9 @@ class Lots:
         name = self._stock.unit(pack).series
         _, old = self._stock.series_and_lot(name)
         call = CorrectLot(name, lot, old.expiry_s if expiry_s is None else expiry_s)
-        return Done(await self._sending.in_own_name("product.correct_lot", call))
+        return Submission(await self._sending.in_own_name("product.correct_lot", call))
 
-    async def derive(self, lot: Lot, sources: Iterable[Lot]) -> list[Done]:
+    async def derive(self, lot: Lot, sources: Iterable[Lot]) -> list[Submission]:
         """State that a lot was made from others.
 
         Raises:
@@ -829,7 +831,7 @@ class Lots:
                 raise TradeError("product.no_lot", f"the ledger has no lot {number} of {gtin}", "lot")
         names = tuple(lot_id(*source) for source in named)
         calls = (Derive(lot_id(*lot), names[at : at + SOURCES_MAX]) for at in range(0, len(names), SOURCES_MAX))
-        return [Done(await self._sending.in_own_name("product.derive", call)) for call in calls]
+        return [Submission(await self._sending.in_own_name("product.derive", call)) for call in calls]
 
     def new_sources(self, lot: Lot, sources: Iterable[Lot]) -> list[Lot]:
         """Return those sources that are on the ledger, and not yet connected with a lot."""
@@ -855,7 +857,7 @@ class Mistakes:
         self._stock = stock
         self._sending = sending
 
-    async def undo(self, packs: Sequence[Pack]) -> list[Done]:
+    async def undo(self, packs: Sequence[Pack]) -> list[Submission]:
         """Return packs to stock that were dispensed or decommissioned by mistake, and never left this member.
 
         Raises:
@@ -875,7 +877,7 @@ class Mistakes:
 
             call = Undo(series, runs_of(numbers), ending)
             tx_id = await self._sending.as_holder("product.undo", call, [holder], note)
-            done.append(Done(tx_id, derived_id(tx_id)))
+            done.append(Submission(tx_id, derived_id(tx_id)))
         return done
 
     def _booked_out(self, unit: Unit) -> tuple[bytes, bytes | None]:
@@ -896,7 +898,7 @@ class Mistakes:
         if version_in_force(self._ledger.state) == 0:
             raise TradeError("product.later_version", instead)
 
-    async def uncommission(self, pack: Pack) -> Done:
+    async def uncommission(self, pack: Pack) -> Submission:
         """Undo the commission of a pack and of all packs commissioned with it. This member must still have all of them.
 
         Raises:
@@ -911,4 +913,4 @@ class Mistakes:
         parts = tuple(Part(holding, series, each) for holding, each in runs if each)
         if not parts:
             raise TradeError("product.not_holder", "this member has none of these packs", "serial")
-        return Done(await self._sending.in_own_name("product.uncommission", Uncommission(parts)))
+        return Submission(await self._sending.in_own_name("product.uncommission", Uncommission(parts)))

@@ -53,7 +53,7 @@ Note = Callable[[bytes], Awaitable[None]]
 """Notes the result of a transaction, given its id, before the transaction is submitted."""
 
 
-class Done(NamedTuple):
+class Submission(NamedTuple):
     """The id of a submitted call, with the holding that it creates or changes, and the quarantine that it opens."""
 
     transaction: bytes

@@ -54,7 +54,7 @@ from node.contracts.policy import (
     CLAIM,
     OWN,
     Decision,
-    Known,
+    RecordFacts,
     Request,
     decide,
     decide_emergency,
@@ -209,7 +209,7 @@ def check_consent(
     time_s: int,
     *,
     action: str = "read",
-    known: Known | None = None,
+    known: RecordFacts | None = None,
     is_for_patient: bool = False,
 ) -> ReadCheck:
     """Return whether this would be permitted now, by the same rules as a request. Nothing is recorded.
@@ -235,7 +235,7 @@ def check_reads(
     records: Iterable[bytes],
     purpose: str,
     time_ms: int,
-    known: Callable[[bytes], Known | None],
+    known: Callable[[bytes], RecordFacts | None],
     case: bytes | None = None,
 ) -> dict[bytes, str]:
     """Return the codes of the records that would be refused if somebody requested these in order. Nothing is recorded.
@@ -254,7 +254,7 @@ def check_reads(
     return refused
 
 
-class _Decided(NamedTuple):
+class _ExplainedDecision(NamedTuple):
     """A decision, a function that explains it to the patient, and the writes that count a use of its consent."""
 
     decision: Decision
@@ -268,11 +268,11 @@ def _decide(
     record_id: bytes,
     purpose: str,
     time_ms: int,
-    known: Known | None,
+    known: RecordFacts | None,
     *,
     action: str = "read",
     case: bytes | None = None,
-) -> _Decided | str:
+) -> _ExplainedDecision | str:
     """Decide as the ledger and then a holder would. Return a code if the request fails before any consent counts."""
     # The same order as in ``node.contracts.access.decide_request``, so that both give the same reason.
     person, record, time_s = PEOPLE.get(state, requester), RECORDS.get(state, record_id), time_ms // 1000
@@ -285,7 +285,7 @@ def _decide(
     holders, is_own = load_holders(state, record_id, record), reads_as_patient(state, record.patient, requester, time_s)
     is_claim = not is_own and case is None and claim_ends_s(state, record_id, person, purpose, time_s) is not None
     if is_claim and action == "read" and isinstance(person, Practitioner):
-        return validity(person, time_s, state) or _Decided(CLAIM, lambda: _BECAUSE_CLAIM, {})
+        return validity(person, time_s, state) or _ExplainedDecision(CLAIM, lambda: _BECAUSE_CLAIM, {})
     if is_shut(holders, is_own=is_own):
         return "record.erased"
     if not serving_members(state, holders):
@@ -293,7 +293,7 @@ def _decide(
     if is_own:
         own = decide_for_delegate(state, requester, record_id, record, purpose, time_s, known)
         because = BECAUSE_OWN if requester == record.patient else _BECAUSE_OF_DELEGATE[own.is_permitted]
-        return _Decided(own, lambda: because, {})
+        return _ExplainedDecision(own, lambda: because, {})
     if isinstance(person, Patient):
         return "identity.not_practitioner"
     if code := validity(person, time_s, state):
@@ -303,8 +303,8 @@ def _decide(
 
 
 def _by_consents(
-    state: StateReader, patient: bytes, asked: Request, time_ms: int, known: Known | None, case: bytes | None
-) -> _Decided | str:
+    state: StateReader, patient: bytes, asked: Request, time_ms: int, known: RecordFacts | None, case: bytes | None
+) -> _ExplainedDecision | str:
     assert asked.practitioner is not None, "a practitioner asks"
     consents = standing_consents(state, patient, asked)
     if case is None:
@@ -318,7 +318,7 @@ def _by_consents(
         ledgers = decide_emergency(consents, asked)
     decision = decide_at_holder(state, consents, asked, known, ledgers)
     uses = spend(state, ledgers.consent, asked) if decision.is_permitted else {}
-    return _Decided(decision, lambda: explain(decision, consents, asked), uses)
+    return _ExplainedDecision(decision, lambda: explain(decision, consents, asked), uses)
 
 
 def check_for_study(
@@ -328,7 +328,7 @@ def check_for_study(
     study_id: bytes,
     time_s: int,
     *,
-    known: Known | None = None,
+    known: RecordFacts | None = None,
     is_for_patient: bool = False,
 ) -> ReadCheck:
     """Return whether a study's researcher could read this for the study, like ``check_consent``."""
@@ -474,7 +474,7 @@ class Treatment:
         ends = [grant.period.end for grant in self._grants if not set(self.purposes).isdisjoint(grant.purposes)]
         return None if None in ends else max(filter(None, ends), default=None)
 
-    def covers(self, record_id: bytes, known: Known | None = None) -> bool:
+    def covers(self, record_id: bytes, known: RecordFacts | None = None) -> bool:
         """Whether the practitioner may read one of the patient's records, for any purpose.
 
         ``known`` has the details that a holder of the record checks before it releases the key.
@@ -501,7 +501,7 @@ class Treatment:
         assert record is not None, "the caller has found the record"
         return about_record(self._state, self._asked, record_id, record)
 
-    def _is_served(self, asked: Request, known: Known | None, ledgers: Decision) -> bool:
+    def _is_served(self, asked: Request, known: RecordFacts | None, ledgers: Decision) -> bool:
         return decide_at_holder(self._state, self._consents, asked, known, ledgers).is_permitted
 
 

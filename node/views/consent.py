@@ -27,7 +27,7 @@ from node.contracts.entries import (
 )
 from node.contracts.policy import (
     Decision,
-    Known,
+    RecordFacts,
     Request,
     decide,
     decide_as_holder,
@@ -39,7 +39,7 @@ from node.contracts.policy import (
 from node.contracts.protocol import version_in_force
 from node.contracts.registry import execute
 from node.contracts.rule import Call, Overlay
-from node.fhir.consent import Stated, write_consent
+from node.fhir.consent import StatedConsent, write_consent
 from node.fhir.elements import Names
 from node.views.access import holders_deciding
 from node.views.delegates import ExcludedDelegate
@@ -154,7 +154,7 @@ def show_as_fhir(
     )
     paused = paused_for(state, entry, time_s)
     is_active = entry.ended_ms is None and not is_paused(state, entry, paused)
-    stated = Stated(
+    stated = StatedConsent(
         patient=entry.patient,
         performer=entry.delegate or entry.patient,
         call=call,
@@ -222,7 +222,7 @@ def draft(state: StateReader, header: Header, genesis: Genesis, patient: bytes, 
 
 
 def try_draft(
-    ledger: PastReads, state: Overlay, patient: bytes, known: Callable[[bytes], Known | None]
+    ledger: PastReads, state: Overlay, patient: bytes, known: Callable[[bytes], RecordFacts | None]
 ) -> Iterator[TriedRead]:
     """Yield each past request of a practitioner for a patient's records, with the result of the draft alone.
 
@@ -250,7 +250,7 @@ def _try_on(
     header: Header,
     state: Overlay,
     entry: ConsentEntry,
-    known: Known | None,
+    known: RecordFacts | None,
 ) -> TriedRead | None:
     person, record = PEOPLE.get(state, event.requester), RECORDS.get(state, event.record)
     assert record is not None, "what was asked for is a record"
@@ -292,7 +292,7 @@ def _try_on(
 
 
 def _excluded_by(
-    state: Overlay, patient: bytes, asked: Request, known: Known | None, *, is_emergency: bool
+    state: Overlay, patient: bytes, asked: Request, known: RecordFacts | None, *, is_emergency: bool
 ) -> bytes | None:
     """Return the exclusion in force that forbids this, whatever is granted; None if there is none."""
     exclusions = [each for each in standing_consents(state, patient, asked) if each[1].is_exclusion]

@@ -13,7 +13,7 @@ from caretrace.protocol.consent import ALWAYS, ConsentGranted, ExclusionSet, Pro
 from caretrace.protocol.declaring import StateReader
 from node.contracts.access import decide_for_delegate, exclusions_naming
 from node.contracts.entries import CONSENTS, RECORDS, ConsentEntry
-from node.contracts.policy import Known
+from node.contracts.policy import RecordFacts
 from node.contracts.signers import DELEGATES
 from node.views.trail import LedgerReader, Viewer
 
@@ -27,7 +27,7 @@ class ExcludedDelegate:
     time_s: int
     categories: frozenset[str]
 
-    def sees_record(self, state: StateReader, record: bytes, known: Known | None) -> bool:
+    def sees_record(self, state: StateReader, record: bytes, known: RecordFacts | None) -> bool:
         """Tell whether the delegate may know of a record. ``known`` has the details that a holder checks."""
         entry = RECORDS.get(state, record)
         # The exclusion says nothing about a linked DID's records, which may be about the same topic.

@@ -7,7 +7,7 @@ from node.contracts.emergency import (
     CASE_PLACES,
     CASES,
     UNJUSTIFIED,
-    CaseEntry,
+    EmergencyEntry,
     permits,
     restores_trust,
     reviewers_of,
@@ -22,7 +22,7 @@ def show_case(state: StateReader, case: bytes, time_ms: int) -> Emergency | None
     return None if entry is None else _shown(state, case, entry, time_ms)
 
 
-def _shown(state: StateReader, case: bytes, entry: CaseEntry, time_ms: int) -> Emergency:
+def _shown(state: StateReader, case: bytes, entry: EmergencyEntry, time_ms: int) -> Emergency:
     has_consequences = has_others_treating(state, entry.member)
     return Emergency(
         case=show_id("case", case),

@@ -8,7 +8,7 @@ import trio
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Grant
 from caretrace.protocol.ids import IdKind
-from node.records.copies import Copies, Fetched
+from node.records.copies import Copies, FetchProgress
 from node.records.deposits import About
 from node.vault.errors import VaultFullError
 from tests.support.hospitals import content_of
@@ -63,7 +63,7 @@ def test_where_the_own_disk_is_full_nothing_more_is_fetched(
 ) -> None:
     asked = []
 
-    async def full(_: Copies, record: bytes, *, anew: bool) -> Fetched:
+    async def full(_: Copies, record: bytes, *, anew: bool) -> FetchProgress:
         asked.append((record, anew))
         raise VaultFullError("the vault is full")
 

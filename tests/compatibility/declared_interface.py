@@ -31,7 +31,7 @@ SCRIPTS = {
 }
 PACKAGES = ("caretrace", "cli", "consensus", "node", "storage", "testnet")
 CODE = re.compile(r"[a-z][a-z0-9_]*\.[a-z][a-z0-9_]*|usage|interrupted")
-REFUSING = re.compile(r"(Error|Refusal|Withheld|not_found|__init__)$")
+REFUSING = re.compile(r"(Error|Refusal|not_found|__init__)$")
 # Codes that ``refusal_codes`` does not find by how they stand in the source.
 OTHER_CODES = {"disk.failed", "http.method_not_allowed", "internal.error", "node.not_found", "testnet.failed"}
 NAME = re.compile(r'"([\w.]+)"')

@@ -10,7 +10,7 @@ from caretrace.protocol.codec import encode, parse_typed_id
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.receipt import Proven
 from caretrace.protocol.transaction import derived_id
-from node.member.custodian import Withheld
+from node.member.custodian import PeerRefusal
 from node.records.access import KEY_ANSWER, KEY_SERVICE, KeyRequest
 from tests.support.hostile_network import HONEST, HOSTILE, PARAMETERS, network_with_guests
 from tests.support.hostile_validator import HostileValidator, hostile_validator, in_time
@@ -63,7 +63,7 @@ def test_a_primary_that_holds_back_a_revocation_and_orders_its_own_read_gets_no_
     answer = KEY_ANSWER.decode(key_answer)
 
     assert permitted.outcome.code == "ok"
-    assert isinstance(answer, Withheld)
+    assert isinstance(answer, PeerRefusal)
     assert answer.code == "consent.denied"
     assert committed(network, "north", id_of(revocation)).outcome.code == "ok"
 

@@ -9,7 +9,7 @@ from caretrace.client.http import Json
 from caretrace.protocol.access import AccessPermitted, AccessServed, RequestAccess
 from caretrace.protocol.codec import encode, parse_typed_id
 from caretrace.protocol.consent import Grant, Revoke
-from node.member.custodian import Chunk, Withheld
+from node.member.custodian import Chunk, PeerRefusal
 from node.records.access import (
     CONTENT_ANSWER,
     CONTENT_SERVICE,
@@ -73,12 +73,12 @@ def revocation(bad: HostileValidator, permit: Permit) -> bytes:
     return caller(bad.network, "pia", "north").call("consent.revoke", Revoke(permit.consent))
 
 
-def asked_for_content(member: HostileMember, permit: Permit, offset: int = 0) -> Chunk | Withheld:
+def asked_for_content(member: HostileMember, permit: Permit, offset: int = 0) -> Chunk | PeerRefusal:
     request = ContentRequest(permit.access, permit.height, offset)
     return CONTENT_ANSWER.decode(member.ask(CUSTODIAN, CONTENT_SERVICE.name, encode(request)))
 
 
-def asked_for_key(member: HostileMember, permit: Permit) -> ReleasedKey | Withheld:
+def asked_for_key(member: HostileMember, permit: Permit) -> ReleasedKey | PeerRefusal:
     request = KeyRequest(permit.access, permit.height)
     return KEY_ANSWER.decode(member.ask(CUSTODIAN, KEY_SERVICE.name, encode(request)))
 
@@ -86,8 +86,8 @@ def asked_for_key(member: HostileMember, permit: Permit) -> ReleasedKey | Withhe
 def both_withheld(bad: HostileValidator, member: HostileMember, permit: Permit) -> str:
     """Ask for ciphertext and key, neither of which may be given; the code, which the custodian's log has twice."""
     content, key = asked_for_content(member, permit), asked_for_key(member, permit)
-    assert isinstance(content, Withheld)
-    assert isinstance(key, Withheld)
+    assert isinstance(content, PeerRefusal)
+    assert isinstance(key, PeerRefusal)
     assert content.code == key.code
     line = f"withheld from {member.name}, who asked for access {permit.access.hex()}: {key.code}"
     assert bad.network.log(CUSTODIAN).count(line) == 2
@@ -160,7 +160,7 @@ def test_a_key_is_not_given_when_the_revocation_overtakes_the_serving(bad: Hosti
         answer = waiting.result()
 
     assert committed(network, CUSTODIAN, id_of(end)).outcome.code == "ok"
-    assert isinstance(answer, Withheld)
+    assert isinstance(answer, PeerRefusal)
     assert answer.code == "consent.denied"
     assert f"who asked for access {permit.access.hex()}: consent.denied" in network.log(CUSTODIAN)
 
@@ -170,7 +170,7 @@ def test_a_member_that_holds_no_record_gives_none(bad: HostileValidator, permit:
 
     answer = KEY_ANSWER.decode(bad.member.ask("west", KEY_SERVICE.name, request))
 
-    assert isinstance(answer, Withheld)
+    assert isinstance(answer, PeerRefusal)
     assert answer.code == "access.not_custodian"
 
 
@@ -182,7 +182,7 @@ def test_the_key_of_a_patients_labels_is_not_given_to_a_hospital_that_she_has_le
 
     answer = LABEL_ANSWER.decode(bad.member.ask(CUSTODIAN, LABEL_SERVICE.name, request))
 
-    assert isinstance(answer, Withheld)
+    assert isinstance(answer, PeerRefusal)
     assert answer.code == "labels.not_permitted"
 
 
@@ -201,6 +201,6 @@ def test_a_request_that_cannot_be_read_gets_nothing_and_is_logged(bad: HostileVa
 
     answer = KEY_ANSWER.decode(bad.member.ask(CUSTODIAN, service, b"\xc1" * 40))
 
-    assert isinstance(answer, Withheld)
+    assert isinstance(answer, PeerRefusal)
     assert answer.code == "bytes.malformed"
     assert bad.network.log(CUSTODIAN).count(line) == before + 1

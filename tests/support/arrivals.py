@@ -9,7 +9,7 @@ from node.contracts.members import genesis_state
 from node.execution.transition import trail_of
 from storage.files import arriving_folder
 from storage.ledger import Ledger
-from storage.snapshot import Arriving, Checked, HeldSnapshot, add_below, check_past_block, drop_lowest
+from storage.snapshot import Arriving, HeldSnapshot, VerifiedBlock, add_below, check_past_block, drop_lowest
 from tests.support.kept_ledger import KeptLedger
 from tests.support.story import World
 
@@ -54,7 +54,7 @@ def on(world: World, ledger: Ledger) -> KeptLedger:
     return copy
 
 
-def take_one_below(world: World, ledger: Ledger) -> Checked:
+def take_one_below(world: World, ledger: Ledger) -> VerifiedBlock:
     """Take the block below the lowest that is there from the world's own ledger."""
     past = check_past_block(
         kept(world).encoded_whole_block(ledger.history_from - 1),

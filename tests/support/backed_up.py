@@ -9,7 +9,7 @@ from pyrage import x25519
 from caretrace.keys.encryption import BlobSealer, new_data_key
 from caretrace.keys.keyfile import load_key_file
 from cli.home import NewHome, create_home
-from node.backup.backups import CreatedBackup, Restored, create, open_records, restore, verify
+from node.backup.backups import CreatedBackup, RestoredHome, create, open_records, restore, verify
 from node.backup.sets import Backups
 from node.config import Home, load_config
 from node.vault.data_keys import DataKey, DataKeys
@@ -79,7 +79,7 @@ class Hospital:
         oldest = now - timedelta(days=28)
         return create(self.home, config, CHAIN, self.backups, recipients, now, oldest, ignored, makes_room=makes_room)
 
-    def restore(self, name: str, home: Home) -> Restored:
+    def restore(self, name: str, home: Home) -> RestoredHome:
         return restore(self.backups, name, [self.identity], home, ignored)
 
     def bad(self) -> dict[str, str]:

@@ -10,7 +10,7 @@ from caretrace.protocol.block import Outcome
 from caretrace.protocol.members import AssignPrefix, Change, Propose, SetRegulator, VoteOn
 from caretrace.protocol.transaction import decode_transaction, derived_id
 from node.supply_chain.operations import Agreement
-from node.supply_chain.sending import Done
+from node.supply_chain.sending import Submission
 from node.supply_chain.stock import Pack
 from tests.support.council import organisation
 from tests.support.live_node import LiveChain, MemberNode
@@ -69,24 +69,24 @@ class Traders:
 
         return trio.run(main)
 
-    def outcome(self, done: Done) -> Outcome:
+    def outcome(self, done: Submission) -> Outcome:
         place = self.chain.kept.locate(done.transaction)
         assert place is not None
         return self.chain.kept.outcome(*place)
 
-    def payer(self, done: Done) -> str:
+    def payer(self, done: Submission) -> str:
         """The member that paid for a call."""
         place = self.chain.kept.locate(done.transaction)
         assert place is not None
         return decode_transaction(self.chain.kept.block(place[0]).envelopes[place[1]]).body.payer
 
-    async def settled(self, done: Awaitable[Done]) -> Done:
+    async def settled(self, done: Awaitable[Submission]) -> Submission:
         """Wait for an act, and see that the ledger took it."""
         settled = await done
         assert self.outcome(settled).code == "ok", self.outcome(settled)
         return settled
 
-    async def commission(self, serials: list[str], lot: str = LOT) -> Done:
+    async def commission(self, serials: list[str], lot: str = LOT) -> Submission:
         return await self.settled(self.houses["north"].desk.commission(GTIN, lot, self.expiry_s, serials))
 
     async def ship(self, sender: str, receiver: str, packs: list[Pack], containers: list[str]) -> bytes:
@@ -98,7 +98,7 @@ class Traders:
         await until(lambda: self.houses[receiver].book.terms_of(shipment) is not None)
         return shipment
 
-    async def deliver(self, sender: str, receiver: str, packs: list[Pack], containers: list[str]) -> Done:
+    async def deliver(self, sender: str, receiver: str, packs: list[Pack], containers: list[str]) -> Submission:
         """Ship and receive."""
         shipment = await self.ship(sender, receiver, packs, containers)
         return await self.settled(self.houses[receiver].desk.receive(shipment, accept=True))

@@ -26,7 +26,7 @@ from node.contracts.entries import PEOPLE
 from node.mempool import Mempool
 from node.network.host import Network
 from node.replication.peer_info import Program
-from node.runtime.ledger import Opened, open_ledger, open_vote_log, take_arrived
+from node.runtime.ledger import OpenLedger, open_ledger, open_vote_log, take_arrived
 from node.runtime.replica import Identity, Replica, other_members
 from storage.vote_log import VoteLog, VoteLogAheadError, VoteLogError
 from tests.support.chain import NAMES
@@ -118,7 +118,7 @@ class WiredNode(Replica):
         super().__init__(
             Identity(name, self.node_seed, self.sign, self.wall_ms, Program("simulated", NEWEST)),
             genesis,
-            Opened(self.ledger, self.vote_log, log_height),
+            OpenLedger(self.ledger, self.vote_log, log_height),
             Network(name, self.node_seed, listen, other_members(self.ledger.state, name)),
             Mempool(self.mempool_max),
             self.blocks_behind_max,

@@ -50,9 +50,9 @@ from node.supply_chain.epcis.operations import (
     Transformations,
     used_first,
 )
-from node.supply_chain.epcis.store import Captured, EventStore, Key, NewEvent, StoreFullError
+from node.supply_chain.epcis.store import CapturedEvent, EventStore, Key, NewEvent, StoreFullError
 from node.supply_chain.parts import SupplyChain
-from node.supply_chain.sending import Done, Settlement
+from node.supply_chain.sending import Settlement, Submission
 from node.supply_chain.stock import TradeError
 from storage.database import HistoryError
 from storage.ledger import Ledger
@@ -186,7 +186,7 @@ class Tools(msgspec.Struct, frozen=True, kw_only=True):
     wall_ms: Callable[[], int]
 
 
-class Checked(NamedTuple):
+class ValidEvent(NamedTuple):
     """A valid event, with its place in the document and its hash."""
 
     place: int
@@ -206,13 +206,13 @@ class DocumentRun:
         self._results: list[Json] = [{} for _ in document.events]
         self._unwritten: list[tuple[int, NewEvent]] = []
         self._unwritten_names: set[str] = set()
-        self._known: Mapping[Key, Captured] = {}
+        self._known: Mapping[Key, CapturedEvent] = {}
         self._contents: Contents = {}
         self._wrong: set[str] = set()
         self._transformations = Transformations(tools.acts.first_expiry_s, tools.store)
         self._later = LaterShipments({})
         self._answering: dict[int, AnyEvent] = {}
-        self._answered: dict[int, list[Done]] = {}
+        self._answered: dict[int, list[Submission]] = {}
 
     async def run(self, *, stops: bool) -> list[Json]:
         """Capture the events, and return the result of each.
@@ -247,19 +247,19 @@ class DocumentRun:
         await self._write()
         return self._results
 
-    def _answers_in(self, checked: Sequence[Checked]) -> dict[int, AnyEvent]:
+    def _answers_in(self, checked: Sequence[ValidEvent]) -> dict[int, AnyEvent]:
         """Return this member's new events that receive or cancel shipments."""
         answers = [each for each in checked if step_of(each.event) in RECEIVING | {"void_shipping"}]
         known = {event_id for event_id, _ in self._tools.store.known({each.id for each in answers})}
         own = (each for each in answers if not self._tools.acts.is_partners(self._later.after(each.place)))
         return {each.place: each.event for each in own if each.id not in self._wrong | known}
 
-    def _listed_too_early(self, checked: Sequence[Checked]) -> list[Checked]:
+    def _listed_too_early(self, checked: Sequence[ValidEvent]) -> list[ValidEvent]:
         """Return the events to retry, ordered by time, because the document lists an earlier event after them.
 
         Many systems write the newest event first. Then a shipment is listed before the packing that it needs.
         """
-        found: list[tuple[int, Checked]] = []
+        found: list[tuple[int, ValidEvent]] = []
         earliest_ms: float = inf
         for each in reversed(checked):
             event_ms, result = milliseconds(each.event.event_time), self._results[each.place]
@@ -271,22 +271,22 @@ class DocumentRun:
                 found.append((event_ms, each))
         return [each for _, each in sorted(found, key=itemgetter(0))]
 
-    def _check(self) -> list[Checked]:
+    def _check(self) -> list[ValidEvent]:
         """Return the valid events, and refuse the others. Equal events get the hash of the one that came first."""
-        checked: list[tuple[Checked, str]] = []
+        checked: list[tuple[ValidEvent, str]] = []
         for place, content in enumerate(self._document.events):
             try:
                 prefixes = self._document.prefixes_of(content)
                 event = read_event(content, prefixes)
                 its_id = event_id(content, prefixes)
-                checked.append((Checked(place, event, content, its_id), plain_id(content, prefixes, its_id)))
+                checked.append((ValidEvent(place, event, content, its_id), plain_id(content, prefixes, its_id)))
             except ValueError as error:
                 self._results[place] = {"status": "refused", "code": "epcis.invalid", "detail": str(error)}
                 self._transformations.note(place, content, self._results[place])
         ids = self._tools.store.stored_ids({name for each, plain in checked for name in (each.id, plain)})
         return [each._replace(id=ids.get(each.id) or ids.setdefault(plain, each.id)) for each, plain in checked]
 
-    async def _take_group(self, group: Sequence[Checked]) -> None:
+    async def _take_group(self, group: Sequence[ValidEvent]) -> None:
         # New packs contain nothing, so their contents need not be looked up.
         events = [each.event for each in group if not makes_packs(each.event)]
         names = {canonical_uri(uri) for event in events for _, uri in things_of(event)}
@@ -312,7 +312,7 @@ class DocumentRun:
         if any(quantities_of(each.event) and self._results[each.place].get("transactions") for each in group):
             await self._write()  # After a crash, only the stored event keeps a quantity from counting twice.
 
-    async def _stop_remade(self, each: Checked) -> None:
+    async def _stop_remade(self, each: ValidEvent) -> None:
         """If an event shows that packs were made from unusable ones, put the packs made by earlier documents aside."""
         result = self._results[each.place]
         if made := self._transformations.made_from_unusable(each.content, result):
@@ -336,7 +336,7 @@ class DocumentRun:
         self._unwritten.clear()
         self._unwritten_names.clear()
 
-    async def _take(self, each: Checked) -> None:
+    async def _take(self, each: ValidEvent) -> None:
         is_wrong = each.event.error_declaration is not None
         before = self._known.get((each.id, is_wrong))
         if before is not None and (is_wrong or before.transactions or not before.observed):
@@ -371,7 +371,7 @@ class DocumentRun:
                 detail += f"; nobody has commissioned {named}"
             self._results[each.place] |= {"observed": list(observed), "detail": detail}
 
-    async def _act(self, each: Checked, sent: list[str]) -> tuple[str, tuple[Observed, ...], tuple[str, ...]]:
+    async def _act(self, each: ValidEvent, sent: list[str]) -> tuple[str, tuple[Observed, ...], tuple[str, ...]]:
         """Submit the calls for the part of an event that the ledger follows. Add their ids to ``sent``.
 
         Returns the status, what the ledger does not prove, and the serial numbers and lots that nobody commissioned.
@@ -400,22 +400,22 @@ class DocumentRun:
             sent.append(done.transaction.hex())
         return "known" if calls is None else "captured", part.observed, part.missing
 
-    def _refuse(self, each: Checked, code: str, detail: str, sent: Sequence[str] = ()) -> None:
+    def _refuse(self, each: ValidEvent, code: str, detail: str, sent: Sequence[str] = ()) -> None:
         self._results[each.place] = _result(each, "refused", sent) | {"code": code, "detail": detail}
 
 
-def _result(each: Checked, status: str, sent: Sequence[str], known: Captured | None = None) -> Json:
+def _result(each: ValidEvent, status: str, sent: Sequence[str], known: CapturedEvent | None = None) -> Json:
     name = (known.given_id if known else each.event.event_id) or each.id
     return {"eventID": str(name), "hash": each.id, "status": status, "transactions": list(sent)}
 
 
-def _in_order(checked: Sequence[Checked]) -> list[Checked]:
+def _in_order(checked: Sequence[ValidEvent]) -> list[ValidEvent]:
     return [checked[place] for place in used_first([each.content for each in checked])]
 
 
-def _groups(checked: Sequence[Checked]) -> Iterator[list[Checked]]:
+def _groups(checked: Sequence[ValidEvent]) -> Iterator[list[ValidEvent]]:
     """Split events into groups that can run at the same time: events of the same kind without common goods."""
-    group: list[Checked] = []
+    group: list[ValidEvent] = []
     kind: object = None
     seen: set[str] = set()
     for each in checked:

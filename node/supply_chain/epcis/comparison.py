@@ -157,16 +157,16 @@ def step_of(event: AnyEvent) -> str | None:
 # --- Reading: packs, containers and lots ------------------------------------------------------------------------------
 
 
-class Named(NamedTuple):
+class NamedGoods(NamedTuple):
     """The packs and containers that an event names. The ledger follows nothing else."""
 
     packs: list[Pack]
     containers: list[str]
 
 
-def named(uris: Iterable[str]) -> Named:
+def named(uris: Iterable[str]) -> NamedGoods:
     """Find packs and containers in a list of URIs."""
-    found = Named([], [])
+    found = NamedGoods([], [])
     for elements in filter(None, map(identifiers, uris)):
         if "01" in elements and "21" in elements:
             found.packs.append(Pack(elements["01"], elements["21"], elements.get("10"), elements.get("17")))
@@ -175,7 +175,7 @@ def named(uris: Iterable[str]) -> Named:
     return found
 
 
-def goods_of(event: AnyEvent) -> Named:
+def goods_of(event: AnyEvent) -> NamedGoods:
     """Return the packs and containers that an event names. For a transformation, return only those that were used."""
     return named(uri for role, uri in things_of(event) if role in ("epc", "parent", "input"))
 
@@ -269,7 +269,7 @@ class Shipment(NamedTuple):
     """A shipping event with its goods. They are read once, because thousands of events may come before it."""
 
     event: AnyEvent
-    goods: Named
+    goods: NamedGoods
 
 
 class LaterShipments:
@@ -1003,14 +1003,14 @@ class PartnersActs:
         inside = named(event.child_epcs)
         return event.action == "ADD" and bool(outer) and self._origin.has_inside(outer[0], *inside)
 
-    def _is_so(self, found: Named, said: Condition, step: str | None, *, is_ended: bool) -> bool:
+    def _is_so(self, found: NamedGoods, said: Condition, step: str | None, *, is_ended: bool) -> bool:
         """Tell whether goods are in the condition that an event reports."""
         if step in GIVING or is_ended:
             is_so = self._conditions.is_dispensed if step in GIVING else self._conditions.is_ended
             return not found.containers and all(map(is_so, found.packs))
         return self._conditions.hold(said, *found)
 
-    async def is_known(self, found: Named, said: Condition, step: str | None, *, is_ended: bool) -> bool:
+    async def is_known(self, found: NamedGoods, said: Condition, step: str | None, *, is_ended: bool) -> bool:
         """Tell whether the ledger confirms what happened to goods at another member's place.
 
         Raises:
@@ -1026,7 +1026,7 @@ class PartnersActs:
             raise UnprovenError("partner")
         return is_so
 
-    async def observe(self, found: Named) -> None:
+    async def observe(self, found: NamedGoods) -> None:
         """Check that the packs that an event names exist.
 
         Raises:

@@ -186,7 +186,7 @@ class ErrorDeclaration(Part, frozen=True, kw_only=True):
     corrective_event_ids: Annotated[tuple[Reference, ...], Meta(max_length=LIST_LENGTH_MAX)] = ()
 
 
-class _Measured(Part, frozen=True, kw_only=True):
+class _Measurement(Part, frozen=True, kw_only=True):
     time: Time | None = None
     device_id: Uri | None = None
     device_metadata: Uri | None = None
@@ -195,14 +195,14 @@ class _Measured(Part, frozen=True, kw_only=True):
     biz_rules: Uri | None = None
 
 
-class SensorMetadata(_Measured, frozen=True, kw_only=True):
+class SensorMetadata(_Measurement, frozen=True, kw_only=True):
     """The time and the device of all reports in an element."""
 
     start_time: Time | None = None
     end_time: Time | None = None
 
 
-class SensorReport(_Measured, frozen=True, kw_only=True):
+class SensorReport(_Measurement, frozen=True, kw_only=True):
     """One measurement."""
 
     type: Word

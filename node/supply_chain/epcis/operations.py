@@ -31,7 +31,7 @@ from node.supply_chain.epcis.comparison import (
     Condition,
     Conditions,
     LotFields,
-    Named,
+    NamedGoods,
     Origin,
     PartnersActs,
     Shipment,
@@ -65,7 +65,7 @@ from node.supply_chain.epcis.quantities import Counts, Quantities, counts_in
 from node.supply_chain.epcis.store import EventStore, StoreFullError
 from node.supply_chain.operations import Agreement, Lot
 from node.supply_chain.parts import SupplyChain
-from node.supply_chain.sending import Done
+from node.supply_chain.sending import Submission
 from node.supply_chain.stock import Pack, TradeError
 from node.views.rendering import show_time_s
 from storage.ledger import Ledger
@@ -115,7 +115,7 @@ class Acts:
 
     async def carry_out(
         self, event: AnyEvent, content: Json, prefixes: Mapping[str, str], others: OtherEvents
-    ) -> list[Done] | None:
+    ) -> list[Submission] | None:
         """Submit the calls for an event. The list is empty if the event moves nothing.
 
         Returns None if the event is already on the ledger, or is another member's act.
@@ -168,7 +168,7 @@ class Acts:
         shared = {field: getattr(event, field) for field in Event.__struct_fields__}
         return ObjectEvent(action="OBSERVE", epc_list=things, quantity_list=quantities, **shared)
 
-    def _check_reported(self, event: AnyEvent, found: Named) -> None:
+    def _check_reported(self, event: AnyEvent, found: NamedGoods) -> None:
         """Refuse an event that also reports a condition of its goods, unless the ledger already has this condition."""
         said = condition_of(event)
         if said.is_destroyed or not self._conditions.hold(said, *found):
@@ -176,7 +176,7 @@ class Acts:
             detail = f"that goods are {words} is said first by an ObjectEvent that names them"
             raise TradeError("epcis.incomplete", detail, "disposition")
 
-    async def _object(self, event: ObjectEvent, fields: Json, ilmd: LotFields) -> list[Done] | None:
+    async def _object(self, event: ObjectEvent, fields: Json, ilmd: LotFields) -> list[Submission] | None:
         found, said, step = named(event.epc_list or ()), condition_of(event), step_of(event)
         if said.ended or said.is_recalled:
             await self._partners.observe(found)
@@ -186,7 +186,7 @@ class Acts:
         recalled = await self._recall(event, found, fields, step) if said.is_recalled else []
         if event.action == "ADD":
             made = await self._commission(found.packs, ilmd)
-            made = await self._then_aside(made, Named(found.packs, []), said.reason) if made else made
+            made = await self._then_aside(made, NamedGoods(found.packs, []), said.reason) if made else made
             counts = self._new_counts(event.quantity_list, found.packs)
             return await self._then(made, partial(self._make_counted, event, counts, ilmd)) if counts else made
         is_changed = step != "void_shipping" and (is_ending(event, said) or step in GIVING or said.reason)
@@ -196,15 +196,15 @@ class Acts:
             await self._origin.wait_until_announced([], found.containers)
         is_act = is_changed or step in SHIPPING | RECEIVING | {"void_shipping"}
         counts = self._quantities.of(event.quantity_list if is_act else (), found.containers)
-        done: list[Done] | None = []
+        done: list[Submission] | None = []
         if found.packs or found.containers:
             done = await self._act(event, found, said, step, fields)
         done = recalled + done if done else recalled or done
         return await self._then(done, partial(self._act_on_counted, event, counts, fields)) if counts else done
 
     async def _then(
-        self, done: list[Done] | None, counted: Callable[[], Awaitable[list[Done] | None]]
-    ) -> list[Done] | None:
+        self, done: list[Submission] | None, counted: Callable[[], Awaitable[list[Submission] | None]]
+    ) -> list[Submission] | None:
         """Carry out the quantities of an event after its other goods. If they fail, only those are repeated safely."""
         for each in done or ():
             await self._trade.settlement.wait_for(each.transaction)
@@ -225,34 +225,34 @@ class Acts:
             }
         )
 
-    async def _make_counted(self, event: AnyEvent, counts: Counts, ilmd: LotFields) -> list[Done] | None:
+    async def _make_counted(self, event: AnyEvent, counts: Counts, ilmd: LotFields) -> list[Submission] | None:
         if other := next((lot for _, lot in counts if ilmd.lot not in (None, lot)), None):
             raise TradeError("epcis.incomplete", f"the quantity is of lot {other}, and the ilmd has another", "ilmd")
         made, reason = await self._quantities.commission(event, counts, ilmd.expiry), condition_of(event).reason
         return await self._counted_aside(made, counts, reason) if made and reason else made
 
-    async def _counted_aside(self, before: list[Done], counts: Counts, reason: Reason) -> list[Done]:
+    async def _counted_aside(self, before: list[Submission], counts: Counts, reason: Reason) -> list[Submission]:
         for done in before:
             await self._trade.settlement.wait_for(done.transaction)
         return before + await self._trade.counter.put_aside(self._quantities.choose(counts, "usable only"), reason)
 
-    async def _act_on_counted(self, event: ObjectEvent, counts: Counts, fields: Json) -> list[Done] | None:
+    async def _act_on_counted(self, event: ObjectEvent, counts: Counts, fields: Json) -> list[Submission] | None:
         """Carry out an event about packs without serial numbers."""
         said, step, quantities = condition_of(event), step_of(event), self._quantities
         is_ended = step != "void_shipping" and is_ending(event, said)
         if quantities.is_partners(event, counts):
             raise UnprovenError("partner")
         if step in GIVING:
-            return await self._dispense(Named(quantities.to_give(counts), []), said, fields)
+            return await self._dispense(NamedGoods(quantities.to_give(counts), []), said, fields)
         if is_ended:
             packs = quantities.choose(counts, "quarantined first")
-            return await self._end(Named(packs, []), is_destroyed=step == "destroying" or said.is_destroyed)
+            return await self._end(NamedGoods(packs, []), is_destroyed=step == "destroying" or said.is_destroyed)
         if step in SHIPPING:
             packs = quantities.choose(counts, "quarantined first" if said.reason else "usable first")
-            return await self._send(event, Named(packs, []), said)
+            return await self._send(event, NamedGoods(packs, []), said)
         if step == "void_shipping":
             return await quantities.answer(event, counts)
-        done: list[Done] = []
+        done: list[Submission] = []
         if step in RECEIVING:
             if "returned" in said.words and isinstance(patient := fields.get(OWN_NAMESPACE + "patient"), str):
                 given_to = self._trade.lot_stock.given_to
@@ -261,7 +261,7 @@ class Acts:
             done = await quantities.answer(event, counts)
         return await self._counted_aside(done, counts, said.reason) if said.reason else done
 
-    async def _pack_counted(self, event: AggregationEvent, counts: Counts) -> list[Done] | None:
+    async def _pack_counted(self, event: AggregationEvent, counts: Counts) -> list[Submission] | None:
         """Put packs without serial numbers into a container, or take them out."""
         outer = named([event.parent_id] if event.parent_id else []).containers
         if not outer:
@@ -280,8 +280,8 @@ class Acts:
         return await contents.take_out(packs, [], sscc)
 
     async def _act(
-        self, event: ObjectEvent, found: Named, said: Condition, step: str | None, fields: Json
-    ) -> list[Done] | None:
+        self, event: ObjectEvent, found: NamedGoods, said: Condition, step: str | None, fields: Json
+    ) -> list[Submission] | None:
         """Carry out an event about packs and containers."""
         if step == "void_shipping":  # Its action DELETE ends the shipment, not the goods.
             return await self._void(found)
@@ -298,7 +298,7 @@ class Acts:
             return await self._end(found, is_destroyed=step == "destroying" or said.is_destroyed)
         return await (self._put_aside(found, said.reason) if said.reason else self._look(found, said))
 
-    async def _look(self, found: Named, said: Condition) -> list[Done]:
+    async def _look(self, found: NamedGoods, said: Condition) -> list[Submission]:
         """Check what an event says about goods without changing them."""
         await self._partners.observe(found)
         if said.is_sound and self._conditions.are_barred(*found):
@@ -309,7 +309,7 @@ class Acts:
         self._conditions.check_out_of_use(said, found.packs)
         return []
 
-    async def _take_in(self, event: ObjectEvent, found: Named, said: Condition) -> list[Done] | None:
+    async def _take_in(self, event: ObjectEvent, found: NamedGoods, said: Condition) -> list[Submission] | None:
         """Receive goods, or take back packs from a patient. Put damaged goods into quarantine at once."""
         if self._origin.is_partners_receiving(event):
             await self._partners.observe(found)
@@ -331,7 +331,7 @@ class Acts:
             return None if is_here else received
         return await self._then_aside(received, found, said.reason)
 
-    async def _then_aside(self, before: list[Done], found: Named, reason: Reason | None) -> list[Done]:
+    async def _then_aside(self, before: list[Submission], found: NamedGoods, reason: Reason | None) -> list[Submission]:
         """If there is a reason, put goods into quarantine once the earlier calls are on the ledger."""
         if reason is None:
             return before
@@ -350,17 +350,17 @@ class Acts:
                 elif LOTS.get(self._ledger.state, lot_id(gtin, lot)) is not None:
                     raise TradeError("epcis.incomplete", f"name the packs that are meant, in the {field}", field)
 
-    async def _put_aside(self, found: Named, reason: Reason) -> list[Done]:
+    async def _put_aside(self, found: NamedGoods, reason: Reason) -> list[Submission]:
         done = [each for sscc in found.containers for each in await self._trade.containers.put_aside(sscc, reason)]
         packs = self._conditions.not_aside(found.packs)
         return done + (await self._trade.counter.put_aside(packs, reason) if packs else [])
 
-    async def _end(self, found: Named, *, is_destroyed: bool) -> list[Done] | None:
+    async def _end(self, found: NamedGoods, *, is_destroyed: bool) -> list[Submission] | None:
         """Take packs out of use. For a container that was emptied before, nothing needs to be done.
 
         Packs are ended when they are tested (``sampling``). A later event may then report that they were destroyed.
         """
-        done, containers = list[Done](), self._trade.containers
+        done, containers = list[Submission](), self._trade.containers
         packs = [pack for pack in found.packs if not self._conditions.is_ended(pack)]
         if found.packs and not packs and not found.containers:
             return None
@@ -379,7 +379,7 @@ class Acts:
 
     async def _transform_all(
         self, event: TransformationEvent, ilmd: LotFields, others: OtherEvents
-    ) -> list[Done] | None:
+    ) -> list[Submission] | None:
         """Carry out a transformation, also for the packs without serial numbers that it uses and makes."""
         used = self._quantities.of(event.input_quantity_list)
         new = self._new_counts(event.output_quantity_list, named(event.output_epc_list).packs)
@@ -392,7 +392,7 @@ class Acts:
             others.check_sources(until_s)
             self._check_expiries([*named(event.input_epc_list).packs, *inputs], until_s)
 
-        async def counted() -> list[Done] | None:
+        async def counted() -> list[Submission] | None:
             if not is_own:
                 raise UnprovenError("partner")
             made = (await self._make_counted(event, new, ilmd) if new else None) or []
@@ -409,7 +409,7 @@ class Acts:
 
     async def _transform(
         self, event: TransformationEvent, ilmd: LotFields, others: OtherEvents, counted: Sequence[Pack]
-    ) -> list[Done] | None:
+    ) -> list[Submission] | None:
         """Commission packs with serial numbers, and decommission such inputs. The ``counted`` ones are only checked."""
         found, new = named(event.input_epc_list), named(event.output_epc_list).packs
         is_repackaged = step_of(event) == "repackaging"
@@ -440,7 +440,7 @@ class Acts:
             raise UnprovenError(error.observed, [each.transaction for each in await self._use_up(here)]) from None
         return await self._use_up(here) or None if made is None else made + await self._use_up(found.packs, made)
 
-    async def _use_up(self, packs: list[Pack], made: Sequence[Done] = ()) -> list[Done]:
+    async def _use_up(self, packs: list[Pack], made: Sequence[Submission] = ()) -> list[Submission]:
         """Take packs out of use. If the ledger refuses the new packs that were ``made`` from them, they stay in use."""
         for done in made:
             await self._trade.settlement.wait_for(done.transaction)
@@ -453,7 +453,7 @@ class Acts:
 
     async def _commission(
         self, packs: list[Pack], ilmd: LotFields, check: Callable[[int], None] | None = None
-    ) -> list[Done] | None:
+    ) -> list[Submission] | None:
         """Commission packs, and first call ``check`` with their expiry. Return None if they are already on the ledger.
 
         Raises:
@@ -492,7 +492,7 @@ class Acts:
                 await desk.check_commission(gtin, lot, expiry_s, serials)
         return [await desk.commission(gtin, lot, expiry_s, serials) for gtin, serials in new.items()]
 
-    async def _dispense(self, found: Named, said: Condition, fields: Json) -> list[Done]:
+    async def _dispense(self, found: NamedGoods, said: Condition, fields: Json) -> list[Submission]:
         """Dispense packs to a patient or a ward. If they are ``partially_dispensed``, they stay here: only note it."""
         _refuse_containers(found, "is dispensed")
         patient, ward = (fields.get(OWN_NAMESPACE + name) for name in ("patient", "ward"))
@@ -513,7 +513,7 @@ class Acts:
             self._trade.counter.check_usable(pack)
         return [await self._trade.counter.dispense(pack, parse_did(patient)) for pack in found.packs]
 
-    async def _recall(self, event: ObjectEvent, found: Named, fields: Json, step: str | None) -> list[Done]:
+    async def _recall(self, event: ObjectEvent, found: NamedGoods, fields: Json, step: str | None) -> list[Submission]:
         """Start a recall, or check that goods which an event reports as recalled are recalled on the ledger."""
         lots = [(elements["01"], elements["10"]) for elements in lots_in(event.quantity_list)]
         if not lots and not found.packs and not found.containers:
@@ -532,7 +532,7 @@ class Acts:
         if step not in RECALLING_STEPS:
             detail = "the ledger does not have this recall. An event with the step holding, or without one, starts it"
             raise TradeError("product.not_recalled", detail, "disposition")
-        recall, done = self._trade.counter.recall, list[Done]()
+        recall, done = self._trade.counter.recall, list[Submission]()
         for gtin, lot in lots:
             done += await recall(gtin, lot, [], level)
         for sscc in found.containers:
@@ -546,7 +546,7 @@ class Acts:
             done += await recall(gtin, lot, packs, level)
         return done
 
-    async def _ship(self, event: ObjectEvent, found: Named, said: Condition) -> list[Done] | None:
+    async def _ship(self, event: ObjectEvent, found: NamedGoods, said: Condition) -> list[Submission] | None:
         if self._origin.is_partners_shipping(event, *found):
             await self._partners.observe(found)
             if not all(map(self._trade.book.labelled, found.containers)):
@@ -564,7 +564,7 @@ class Acts:
         members = (self._origin.member_of(end.destination) for end in event.destination_list)
         return list(dict.fromkeys(filter(None, members)))
 
-    async def _send(self, event: ObjectEvent, found: Named, said: Condition) -> list[Done]:
+    async def _send(self, event: ObjectEvent, found: NamedGoods, said: Condition) -> list[Submission]:
         if not (receivers := self._receivers(event)):
             detail = "no destination is a member's: its GLN begins with the member's company prefix"
             raise TradeError("epcis.incomplete", detail, "destinationList")
@@ -582,7 +582,7 @@ class Acts:
             detail = f"the goods are in quarantine now, but were not shipped: {error}"
             raise TradeError(error.code, detail, error.field) from None
 
-    async def _ship_to(self, found: Named, receivers: Sequence[str], agreed: Agreement) -> Done:
+    async def _ship_to(self, found: NamedGoods, receivers: Sequence[str], agreed: Agreement) -> Submission:
         """Ship goods to the first of these members that may have them. A return may name a wholesaler and the maker."""
         for receiver in receivers[:-1]:
             try:
@@ -592,7 +592,7 @@ class Acts:
                     raise
         return await self._trade.desk.ship(found.packs, found.containers, receivers[-1], agreed)
 
-    async def _receive(self, found: Named) -> list[Done]:
+    async def _receive(self, found: NamedGoods) -> list[Submission]:
         """Receive those of these goods that are not here yet.
 
         First wait, because the sender's node may still be announcing their shipments.
@@ -600,30 +600,30 @@ class Acts:
         await self._partners.observe(found)
         found = await trio.to_thread.run_sync(self._missing, found)
         await self._origin.wait_until_announced(*found)
-        shipments, done = self._trade.answers.shipments(*found), list[Done]()
+        shipments, done = self._trade.answers.shipments(*found), list[Submission]()
         for shipment, things in shipments.items():
             done += await self._trade.answers.receive(shipment, things)
         return done
 
-    def _missing(self, found: Named) -> Named:
+    def _missing(self, found: NamedGoods) -> NamedGoods:
         """Return those of these goods that this member does not hold."""
-        return Named(
+        return NamedGoods(
             [pack for pack in found.packs if not self._origin.is_here([pack], [])],
             [sscc for sscc in found.containers if not self._origin.is_here([], [sscc])],
         )
 
-    async def _void(self, found: Named) -> list[Done] | None:
+    async def _void(self, found: NamedGoods) -> list[Submission] | None:
         """Take back goods that were reported as shipped, but never left."""
         await self._partners.observe(found)
         found = await trio.to_thread.run_sync(self._missing, found)
         if not found.packs and not found.containers:
             return None
-        shipments, done = self._trade.answers.shipments(*found), list[Done]()
+        shipments, done = self._trade.answers.shipments(*found), list[Submission]()
         for shipment, things in shipments.items():
             done += await self._trade.answers.cancel(shipment, things)
         return done
 
-    async def _aggregation(self, event: AggregationEvent) -> list[Done] | None:
+    async def _aggregation(self, event: AggregationEvent) -> list[Submission] | None:
         inside = named(event.child_epcs)
         outer = named([event.parent_id] if event.parent_id else []).containers
         if event.action == "ADD" and not inside.packs and not inside.containers:
@@ -640,7 +640,7 @@ class Acts:
             raise UnprovenError("partner")
         return await self._trade.contents.put_in(inside.packs, inside.containers, outer[0])
 
-    async def _take_out(self, event: AggregationEvent, sscc: str, inside: Named) -> list[Done] | None:
+    async def _take_out(self, event: AggregationEvent, sscc: str, inside: NamedGoods) -> list[Submission] | None:
         """Take the named goods out of a container. If the event names none, open the container."""
         self._refuse_lots(event.child_quantity_list, "childEPCs")
         if self._origin.is_unpacked(event, sscc) or self._origin.is_taken_out(sscc, *inside):
@@ -654,7 +654,7 @@ class Acts:
         return await self._trade.contents.take_out(inside.packs, inside.containers, sscc)
 
 
-def _refuse_containers(found: Named, what: str) -> None:
+def _refuse_containers(found: NamedGoods, what: str) -> None:
     if found.containers:
         detail = f"a container is not what {what}: unpack it, and name its packs"
         raise TradeError("product.in_container", detail, "epcList")
@@ -678,15 +678,15 @@ class SharedAnswers:
         self._trade = trade
         self._origin = Origin(trade, ledger)
 
-    async def give(self, events: Mapping[int, AnyEvent]) -> dict[int, list[Done]]:
+    async def give(self, events: Mapping[int, AnyEvent]) -> dict[int, list[Submission]]:
         """Receive or cancel each shipment that at least two of these events name.
 
         Returns the submitted calls by the place of each event. The caller handles all other events one by one.
         """
         if len(events) < 2:
             return {}
-        parts: dict[tuple[bytes, bool], dict[int, Named]] = defaultdict(dict)
-        goods: dict[int, Named] = {}
+        parts: dict[tuple[bytes, bool], dict[int, NamedGoods]] = defaultdict(dict)
+        goods: dict[int, NamedGoods] = {}
         for place, event in events.items():
             with suppress(Gs1Error):  # The same error comes again when the event itself is handled.
                 if self._is_own(event):
@@ -697,10 +697,10 @@ class SharedAnswers:
             if not self._origin.is_here(*found) and self._origin.is_shipped(None, *found) != is_arriving:
                 for shipment in self._origin.shipments_of(*found):
                     parts[shipment, is_arriving][place] = found
-        done: dict[int, list[Done]] = defaultdict(list)
+        done: dict[int, list[Submission]] = defaultdict(list)
         limit = trio.CapacityLimiter(TOGETHER_MAX)
 
-        async def answer(shipment: bytes, goods: Mapping[int, Named], *, is_arriving: bool) -> None:
+        async def answer(shipment: bytes, goods: Mapping[int, NamedGoods], *, is_arriving: bool) -> None:
             async with limit:
                 calls = await self._answer(shipment, list(goods.values()), is_arriving=is_arriving)
             for place in goods if calls else ():
@@ -718,7 +718,7 @@ class SharedAnswers:
             return True
         return getattr(event, "action", None) != "DELETE" and not self._origin.is_partners_receiving(event)
 
-    async def _learn(self, goods: Sequence[Named]) -> None:
+    async def _learn(self, goods: Sequence[NamedGoods]) -> None:
         """Fetch partners' lists of serial numbers, and give their nodes some time to announce shipments."""
         for pack in {pack.gtin: pack for found in goods for pack in found.packs}.values():
             with suppress(TradeError, Gs1Error):  # The same error comes again when the event itself is handled.
@@ -729,13 +729,13 @@ class SharedAnswers:
                 if self._origin.is_known(found.packs):
                     await self._origin.wait_until_announced(found.packs, members)
 
-    def _is_in_shipment(self, found: Named) -> bool:
+    def _is_in_shipment(self, found: NamedGoods) -> bool:
         try:
             return bool(self._trade.answers.shipments(*found))
         except (TradeError, Gs1Error):
             return False
 
-    async def _answer(self, shipment: bytes, goods: Sequence[Named], *, is_arriving: bool) -> list[Done]:
+    async def _answer(self, shipment: bytes, goods: Sequence[NamedGoods], *, is_arriving: bool) -> list[Submission]:
         """Submit the calls for a shipment. If that fails, return none, so that each event is handled by itself."""
         answers = self._trade.answers
         if not self._is_in_shipment(_joined(goods)):
@@ -751,15 +751,17 @@ class SharedAnswers:
         return calls
 
 
-def _joined(goods: Sequence[Named]) -> Named:
-    return Named([pack for each in goods for pack in each.packs], [sscc for each in goods for sscc in each.containers])
+def _joined(goods: Sequence[NamedGoods]) -> NamedGoods:
+    return NamedGoods(
+        [pack for each in goods for pack in each.packs], [sscc for each in goods for sscc in each.containers]
+    )
 
 
-def _answered_goods(event: AnyEvent) -> Named:
+def _answered_goods(event: AnyEvent) -> NamedGoods:
     """Return the goods that an event names; for a packing event, return only the container."""
     if isinstance(event, AggregationEvent):
         return named([event.parent_id] if event.parent_id else event.child_epcs)
-    return named(event.epc_list or ()) if isinstance(event, ObjectEvent | TransactionEvent) else Named([], [])
+    return named(event.epc_list or ()) if isinstance(event, ObjectEvent | TransactionEvent) else NamedGoods([], [])
 
 
 # --- The events of one transformation ---------------------------------------------------------------------------------
@@ -960,7 +962,7 @@ class RemadePacks:
         Raises:
             TradeError: a call is refused, or is in no block in time.
         """
-        made, put_aside, calls = list(dict.fromkeys(self._packs_of(uris))), 0, list[Done]()
+        made, put_aside, calls = list(dict.fromkeys(self._packs_of(uris))), 0, list[Submission]()
         for first in range(0, len(made), PACKS_TOGETHER_MAX):
             packs = [pack for pack in made[first : first + PACKS_TOGETHER_MAX] if await self._is_in_use(pack)]
             if packs:

@@ -26,7 +26,7 @@ from node.supply_chain.epcis.model import AnyEvent, Quantity, identifiers, milli
 from node.supply_chain.lot_stock import Preference
 from node.supply_chain.operations import Lot
 from node.supply_chain.parts import SupplyChain
-from node.supply_chain.sending import Done
+from node.supply_chain.sending import Submission
 from node.supply_chain.serials import placeholders
 from node.supply_chain.stock import Pack, TradeError
 from storage.ledger import Ledger
@@ -108,7 +108,7 @@ class Quantities:
                 times.append(terms.parties.time_s * 1000 if arrived_ms is None else arrived_ms)
         return min(times, default=None)
 
-    async def commission(self, event: AnyEvent, counts: Counts, expiry: object) -> list[Done] | None:
+    async def commission(self, event: AnyEvent, counts: Counts, expiry: object) -> list[Submission] | None:
         """Commission packs of these lots. Return None if they are another member's, and on the ledger.
 
         Raises:
@@ -133,7 +133,7 @@ class Quantities:
             await self._trade.desk.check_commission(*each)
         return [await self._trade.desk.commission(*each) for each in new] or None
 
-    async def answer(self, event: AnyEvent, counts: Counts) -> list[Done]:
+    async def answer(self, event: AnyEvent, counts: Counts) -> list[Submission]:
         """Receive packs, or cancel their shipment.
 
         Raises:
@@ -149,7 +149,7 @@ class Quantities:
             detail = f"{count} of these packs of lot {lot} are not on their way"
             detail += ": their shipment may be answered already, or they are in a container, which needs its SSCC"
             raise TradeError("product.not_receiver" if is_arriving else "product.not_holder", detail, "quantityList")
-        answers, done = self._trade.answers, list[Done]()
+        answers, done = self._trade.answers, list[Submission]()
         for shipment, share in shares.items():
             things = answers.inside(shipment, self.choose(share, "usable first", shipment), [])
             done += await (answers.receive if is_arriving else answers.cancel)(shipment, things)

@@ -89,7 +89,7 @@ class NewEvent(NamedTuple):
         return self.id, self.event.error_declaration is not None
 
 
-class Captured(msgspec.Struct, frozen=True, kw_only=True):
+class CapturedEvent(msgspec.Struct, frozen=True, kw_only=True):
     """A stored event. Its fields have the same meaning as in ``NewEvent``."""
 
     number: int
@@ -205,7 +205,7 @@ class EventStore:
         if new.observed:
             self._file.execute("INSERT INTO observations VALUES (?, ?)", (number, " ".join(new.observed)))
 
-    def find(self, event_id: str) -> Captured | None:
+    def find(self, event_id: str) -> CapturedEvent | None:
         """Return an event by its hash, or by the id that its sender gave it."""
         stored = self.stored_ids([event_id]).get(event_id, event_id)
         found = self.select("id = ? OR given_id = ?", [stored, event_id], "is_wrong, number", 1)
@@ -220,13 +220,13 @@ class EventStore:
         )
         return {asked: stored for asked, stored, _ in rows}
 
-    def known(self, ids: Iterable[str]) -> dict[Key, Captured]:
+    def known(self, ids: Iterable[str]) -> dict[Key, CapturedEvent]:
         """Return the stored events with these hashes."""
         asked = msgspec.json.encode(list(ids)).decode()
         rows = self._read(f"{_SELECT} FROM events WHERE id IN (SELECT value FROM json_each(?))", asked)  # noqa: S608
         return {(each.id, each.is_wrong): each for each in map(_captured, rows)}
 
-    def select(self, condition: str, values: Sequence[Any], order: str, limit: int) -> list[Captured]:
+    def select(self, condition: str, values: Sequence[Any], order: str, limit: int) -> list[CapturedEvent]:
         """Return events by an SQL condition, such as that of a ``Query``. Values are always passed separately."""
         # SQLite answers the inner statement from an index alone.
         found = f"SELECT number FROM events WHERE {condition} ORDER BY {order} LIMIT ?"  # noqa: S608
@@ -254,7 +254,7 @@ class EventStore:
         )
         inside: dict[str, dict[str, None]] = defaultdict(dict)
         for uri, action, content in rows:
-            packed = msgspec.json.decode(content, type=_Packed)
+            packed = msgspec.json.decode(content, type=_Packing)
             children = dict.fromkeys(map(canonical_uri, packed.children))
             if action != "DELETE":
                 inside[uri] |= children
@@ -285,7 +285,7 @@ class EventStore:
             made += [canonical_uri(uri) for uri in (*event.outputs, *(lot.epc_class for lot in event.output_classes))]
         return list(found.values())
 
-    def reports_of(self, transformation: str) -> list[Captured]:
+    def reports_of(self, transformation: str) -> list[CapturedEvent]:
         """Return the events about one transformation, without those that were declared wrong."""
         condition = """is_wrong = 0 AND number IN (SELECT number FROM things WHERE uri = ? AND role = 'transformation')
             AND NOT EXISTS (SELECT 1 FROM events wrong WHERE wrong.id = events.id AND wrong.is_wrong = 1)"""
@@ -309,7 +309,7 @@ class EventStore:
             )
         )
 
-    def _transformed(self, condition: str, *values: str) -> dict[int, "_Transformed"]:
+    def _transformed(self, condition: str, *values: str) -> dict[int, "_Transformation"]:
         """Return the transformations that name a thing matching an SQL condition."""
         rows = self._read(
             f"""SELECT number, content FROM events WHERE type = 'TransformationEvent'
@@ -317,7 +317,7 @@ class EventStore:
             AND NOT EXISTS (SELECT 1 FROM events wrong WHERE wrong.id = events.id AND wrong.is_wrong = 1)""",  # noqa: S608
             *values,
         )
-        return {number: msgspec.json.decode(content, type=_Transformed) for number, content in rows}
+        return {number: msgspec.json.decode(content, type=_Transformation) for number, content in rows}
 
     def newest(self) -> int:
         """Return the number of the event that was captured last."""
@@ -339,7 +339,7 @@ class EventStore:
             return self._reading.execute(statement, values).fetchall()
 
 
-class _Packed(msgspec.Struct):
+class _Packing(msgspec.Struct):
     children: tuple[str, ...] = msgspec.field(default=(), name="childEPCs")
     quantities: tuple[Any, ...] = msgspec.field(default=(), name="childQuantityList")
 
@@ -348,7 +348,7 @@ class _Class(msgspec.Struct):
     epc_class: str = msgspec.field(name="epcClass")
 
 
-class _Transformed(msgspec.Struct):
+class _Transformation(msgspec.Struct):
     name: str | None = msgspec.field(default=None, name="transformationID")
     inputs: tuple[str, ...] = msgspec.field(default=(), name="inputEPCList")
     input_classes: tuple[_Class, ...] = msgspec.field(default=(), name="inputQuantityList")
@@ -356,9 +356,9 @@ class _Transformed(msgspec.Struct):
     output_classes: tuple[_Class, ...] = msgspec.field(default=(), name="outputQuantityList")
 
 
-def _captured(row: tuple[Any, ...]) -> Captured:
+def _captured(row: tuple[Any, ...]) -> CapturedEvent:
     number, event_id, is_wrong, given_id, event_ms, record_ms, transactions, context, content, observed = row
-    return Captured(
+    return CapturedEvent(
         number=number,
         id=event_id,
         is_wrong=bool(is_wrong),
@@ -434,7 +434,7 @@ class Query(NamedTuple):
     per_page: int
     newest: int | None
 
-    def next_token(self, last: Captured, newest: int) -> str:
+    def next_token(self, last: CapturedEvent, newest: int) -> str:
         """Return the token for the page after the one that ends with ``last``.
 
         Later pages leave out events captured since the first page: those with a number above ``newest``.

@@ -8,7 +8,7 @@ from fastapi import APIRouter, FastAPI
 from node.api import app
 from node.api.routes import DESK, DeclarationError, Reveals, RouteTable, Scopes, route
 from node.gateway.app import Gateway
-from node.gateway.supported import SUPPORTED, Supported
+from node.gateway.supported import SUPPORTED, Capability
 
 
 def test_a_node_refuses_a_part_with_a_router_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -31,7 +31,7 @@ def test_a_route_that_was_added_directly_is_named() -> None:
 
 
 def test_the_gateway_refuses_a_supported_interaction_without_a_declaration(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(SUPPORTED, "Organization", Supported(("read",)))
+    monkeypatch.setitem(SUPPORTED, "Organization", Capability(("read",)))
 
     with pytest.raises(DeclarationError, match="GET /fhir/Organization/"):
         Gateway(MagicMock(), MagicMock(), MagicMock(), int)

@@ -22,7 +22,7 @@ from cli.home import NewHome, create_home
 from node.access_log.lines import Access, Line
 from node.access_log.login_journal import unseal_journals
 from node.access_log.store import Complaint
-from node.backup.backups import Adopted, adopt, create
+from node.backup.backups import AdoptedBackup, adopt, create
 from node.backup.sets import OLD_KEY_FILE, BackupError, Backups
 from node.config import Home, load_config
 from node.contracts.entries import RECORDS
@@ -91,7 +91,7 @@ class Merger(Hospitals):
         now, to = NOW + timedelta(days=len(self.backups.names())), [self.identity.to_public()]
         create(self.old, load_config(self.old, {}), self.chain.genesis.chain_id, self.backups, to, now, NOW, ignored)
 
-    def adopt(self, **other) -> Adopted:
+    def adopt(self, **other) -> AdoptedBackup:
         given = {
             "home": self.home,
             "chain_id": self.chain.genesis.chain_id,
@@ -153,7 +153,7 @@ async def test_an_adoption_goes_on_after_each_interruption(merger: Merger, monke
         merger.adopt(progress=fail)
     assert (list(merger.home.adopted_folder.iterdir()), merger.home.retired_key_files) == ([], [])
 
-    assert merger.adopt() == merger.adopt() == Adopted("north", 1, {}, "")
+    assert merger.adopt() == merger.adopt() == AdoptedBackup("north", 1, {}, "")
 
     assert len(merger.home.retired_key_files) == 1
     assert list(merger.home.adopted_folder.glob("*/keys/*.key")) == []

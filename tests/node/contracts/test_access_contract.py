@@ -9,7 +9,7 @@ from caretrace.protocol.refusals import explain
 from caretrace.protocol.transaction import derived_id
 from node.contracts.access import is_shut_by_holder
 from node.contracts.entries import ACCESSES, RECORDS, USES
-from node.contracts.policy import Known
+from node.contracts.policy import RecordFacts
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
 from tests.support.story import DAY_S, Story
@@ -292,5 +292,5 @@ def test_the_custodian_who_knows_the_day_may_withhold_what_the_ledger_permits() 
     record = RECORDS.get(state, derived_id(undated.id))
     assert access is not None
     assert record is not None
-    dated = [Known(categories=("laboratory",), labels=(), days=(day, day)) for day in (2020_12_31, 2021_01_01)]
+    dated = [RecordFacts(categories=("laboratory",), labels=(), days=(day, day)) for day in (2020_12_31, 2021_01_01)]
     assert [is_shut_by_holder(state, access, record, story.time_ms, known) for known in dated] == [False, True]

@@ -9,7 +9,7 @@ from caretrace.protocol.record import TAGS_MAX, RegisterRecord
 from caretrace.protocol.transaction import derived_id
 from node.contracts.access import read_request, spent_consents, standing_consents
 from node.contracts.entries import PEOPLE, RECORDS, Practitioner
-from node.contracts.policy import Known, decide
+from node.contracts.policy import RecordFacts, decide
 from tests.support.live_node import LiveChain
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
@@ -21,7 +21,7 @@ DECIDED_WITHIN_S = 0.002
 ROUNDS = 12
 # Each category together with each label has to be permitted.
 LABELS = tuple((bytes([number]) * 16,) for number in range(TAGS_MAX))
-KNOWN = Known(categories=tuple(CATEGORIES.keys() - {"genetics"}), labels=LABELS, days=(2026_03_01, 2026_03_31))
+KNOWN = RecordFacts(categories=tuple(CATEGORIES.keys() - {"genetics"}), labels=LABELS, days=(2026_03_01, 2026_03_31))
 
 
 def test_of_a_thousand_consents_of_five_provisions_twenty_decide_within_2_ms(tmp_path: Path) -> None:

@@ -6,14 +6,14 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from node.contracts.entries import ConsentEntry
-from node.contracts.policy import DAY_MAX, UNDATED, Known, Request, decide, decide_emergency
+from node.contracts.policy import DAY_MAX, UNDATED, RecordFacts, Request, decide, decide_emergency
 from tests.node.contracts.test_policy_laws import entries, requests
 from tests.support.provisions import CATEGORIES, TAGS
 
 RANGES = (UNDATED, (2017_01_01, 2017_12_31), (2018_06_14, 2018_06_15), (2019_02_02, 2019_02_02), (2022_06_01, DAY_MAX))
 labels = st.lists(st.sampled_from([(TAGS[0],), (TAGS[1],), TAGS]), max_size=3).map(tuple)
 knowledge = st.builds(
-    Known,
+    RecordFacts,
     categories=st.lists(st.sampled_from(CATEGORIES), min_size=1, max_size=2).map(tuple),
     labels=labels,
     days=st.sampled_from(RANGES),
@@ -24,13 +24,15 @@ several = st.lists(entries, max_size=4).map(
 )
 
 
-def permits(consents: Consents, request: Request, known: Known) -> bool:
+def permits(consents: Consents, request: Request, known: RecordFacts) -> bool:
     return decide(consents, request.by(known)).is_permitted
 
 
 @settings(max_examples=100)
 @given(several, requests, knowledge)
-def test_a_strict_decision_is_never_laxer_than_the_ledgers(consents: Consents, request: Request, known: Known) -> None:
+def test_a_strict_decision_is_never_laxer_than_the_ledgers(
+    consents: Consents, request: Request, known: RecordFacts
+) -> None:
     strict = request.by(known)
 
     assert decide(consents, request).is_permitted or not decide(consents, strict).is_permitted
@@ -40,7 +42,7 @@ def test_a_strict_decision_is_never_laxer_than_the_ledgers(consents: Consents, r
 @settings(max_examples=100)
 @given(several, requests, knowledge, st.sampled_from(CATEGORIES))
 def test_a_further_category_never_makes_a_request_permitted(
-    consents: Consents, request: Request, known: Known, category: str
+    consents: Consents, request: Request, known: RecordFacts, category: str
 ) -> None:
     more = replace(known, categories=(*known.categories, category))
 
@@ -50,7 +52,7 @@ def test_a_further_category_never_makes_a_request_permitted(
 @settings(max_examples=100)
 @given(several, requests, knowledge, st.sampled_from([(TAGS[0],), (TAGS[1],), TAGS]))
 def test_a_further_label_never_makes_a_request_permitted(
-    consents: Consents, request: Request, known: Known, label: tuple[bytes, ...]
+    consents: Consents, request: Request, known: RecordFacts, label: tuple[bytes, ...]
 ) -> None:
     # A first label may: what is granted by label opens only records that bear one.
     labelled = replace(known, labels=known.labels or ((TAGS[0],),))
@@ -62,11 +64,11 @@ def test_a_further_label_never_makes_a_request_permitted(
 @settings(max_examples=300)
 @given(entries, requests, knowledge)
 def test_a_consent_decides_as_if_each_category_with_each_label_was_asked_by_itself(
-    entry: ConsentEntry, request: Request, known: Known
+    entry: ConsentEntry, request: Request, known: RecordFacts
 ) -> None:
     consents = [(bytes(32), entry)]
     alone = [
-        decide(consents, request.by(Known(categories=(category,), labels=(label,), days=known.days)))
+        decide(consents, request.by(RecordFacts(categories=(category,), labels=(label,), days=known.days)))
         for category, label in product(known.categories, known.labels or ((),))
     ]
 

@@ -11,7 +11,7 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import typed_id
 from caretrace.protocol.codes import ACTIONS, CATEGORIES, PURPOSES, SENSITIVITIES
 from caretrace.protocol.consent import Exclude, Grant, Period, Provision
-from node.fhir.consent import LIMITS, Stated, consent_in, read_consent, write_consent
+from node.fhir.consent import LIMITS, StatedConsent, consent_in, read_consent, write_consent
 from node.fhir.elements import FhirError, Names
 from tests.support.provisions import provision
 from tests.support.source_tree import ROOT
@@ -90,7 +90,7 @@ def test_the_examples_of_ihe_are_taken_and_what_they_say_beside_their_rules_is_n
 
     stated = read_consent(resource, NAMES)
 
-    assert stated == Stated(patient=PATIENT, performer=performer, call=call)
+    assert stated == StatedConsent(patient=PATIENT, performer=performer, call=call)
     assert stated.left_out == tuple(f"Consent.{paper}" for paper in PAPERS)
 
 
@@ -417,7 +417,7 @@ def test_a_bundle_that_may_mean_another_consent_is_refused(resource: dict[str, A
 def test_what_is_written_has_what_r4_and_ihe_require() -> None:
     call = Grant(provision(purposes=("TREAT",), actions=("read",)), None, None, None, "2022-06-13")
 
-    written = write_consent(Stated(patient=PATIENT, performer=PATIENT, call=call), NAMES)
+    written = write_consent(StatedConsent(patient=PATIENT, performer=PATIENT, call=call), NAMES)
 
     required = {
         "status",
@@ -493,7 +493,7 @@ exclusions = st.builds(Exclude, denials, st.booleans(), patients, dates)
 def test_a_call_is_what_it_was_once_it_has_been_a_resource_and_so_is_the_resource(
     call: Grant | Exclude, is_active: bool
 ) -> None:
-    stated = Stated(
+    stated = StatedConsent(
         patient=PATIENT, performer=PATIENT if call.patient is None else MOTHER, call=call, is_active=is_active
     )
 
@@ -511,7 +511,7 @@ def test_so_is_a_document_that_shuts_out_and_permits(
 ) -> None:
     tree = replace(root, effect="deny", purposes=root.purposes or ("TREAT",))
     assume(permits(tree))
-    whole = Stated(
+    whole = StatedConsent(
         patient=PATIENT,
         performer=PATIENT if patient is None else MOTHER,
         call=Grant(tree, uses, patient, records, dated),

@@ -10,7 +10,7 @@ from pydicom.uid import DeflatedExplicitVRLittleEndian, ImplicitVRLittleEndian
 
 from caretrace.protocol.codes import CATEGORIES
 from node.fhir import contents, file_formats
-from node.fhir.classification import NO_CONTENT, UNREAD, Stated, classify, is_about_unread, security_labels
+from node.fhir.classification import NO_CONTENT, UNREAD, StatedFacts, classify, is_about_unread, security_labels
 from node.fhir.contents import documents_in
 from node.fhir.elements import FhirError
 from node.fhir.file_formats import UNREADABLE, resource_in, resource_in_pieces
@@ -50,7 +50,7 @@ WRAPPINGS = {
 
 
 def filed(content, *categories):
-    return classify(resource_in(content), None, 2027, Stated(categories))
+    return classify(resource_in(content), None, 2027, StatedFacts(categories))
 
 
 def is_shut(result):

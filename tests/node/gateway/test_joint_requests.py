@@ -5,11 +5,11 @@ from collections.abc import Sequence
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from node.member.together import Together
+from node.member.together import Batcher
 
 
 async def test_nobody_is_answered_by_a_request_that_was_sent_before_they_asked() -> None:
-    together, sent, answers = Together[str, int](), list[Sequence[str]](), list[int]()
+    together, sent, answers = Batcher[str, int](), list[Sequence[str]](), list[int]()
 
     async def send(names: Sequence[str]) -> dict[str, int]:
         sent.append(names)
@@ -31,7 +31,7 @@ async def test_nobody_is_answered_by_a_request_that_was_sent_before_they_asked()
 
 
 async def test_a_client_that_leaves_takes_no_answer_from_the_others() -> None:
-    together, may_answer, answers = Together[str, str](), trio.Event(), list[str]()
+    together, may_answer, answers = Batcher[str, str](), trio.Event(), list[str]()
 
     async def send(names: Sequence[str]) -> dict[str, str]:
         await may_answer.wait()

@@ -10,7 +10,7 @@ import trio.testing
 from caretrace.protocol.codec import typed_id
 from node.api.replies import FHIR_MEDIA_TYPE
 from node.gateway.access import document_in
-from node.member.together import Together
+from node.member.together import Batcher
 from tests.support.fhir_gateways import LABORATORY, PIA, Hospital, code_of, observation
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.logged_in import AUDIT, FHIR, bearer
@@ -111,7 +111,7 @@ async def test_thirty_results_that_an_ehr_opens_at_once_all_come(
 
 
 async def test_what_is_asked_for_at_the_same_moment_is_asked_for_together() -> None:
-    together, asked_for, answers = Together[str, str](), list[int](), list[str]()
+    together, asked_for, answers = Batcher[str, str](), list[int](), list[str]()
 
     async def send(names: Sequence[str]) -> dict[str, str]:
         asked_for.append(len(names))

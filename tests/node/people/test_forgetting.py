@@ -15,7 +15,7 @@ from node.backup.backups import restore
 from node.fhir.people import Demographics
 from node.mail.mailer import Mailbox, MailStore, Note, Progress, Subscriber
 from node.people import forgetting, patient_names, tombstone_exchange
-from node.people.forgetting import Forgotten
+from node.people.forgetting import ForgetResult
 from node.people.key_boxes import KeyBoxStore
 from node.people.patient_names import Query
 from node.vault.errors import VaultFullError, VaultUnreachableError
@@ -57,7 +57,7 @@ class Town(Merger):
     def mail(self, node: MemberNode) -> MailStore:
         return MailStore(node.folder / "mail.db", node.custodian, node.store)
 
-    async def forget(self) -> Forgotten:
+    async def forget(self) -> ForgetResult:
         await self.north.forgetting.forget("names", PIA.key, [NUMBER])
         return await self.north.forgetting.forget("log", PIA.key, [NUMBER])
 
@@ -121,7 +121,7 @@ async def test_after_a_forget_no_file_of_the_home_has_the_keys_of_what_was_forgo
     assert [name for name, key in gone.items() if key in files] == []
     assert [each for each in (mail_key, b"her sealed key", b"880021", b"Vergessen") if each in files] == []
     assert before["names.key"] in files
-    assert (done, town.known(north)) == (Forgotten(1, ["east", "south"], True), set())
+    assert (done, town.known(north)) == (ForgetResult(1, ["east", "south"], True), set())
 
 
 async def test_a_restored_node_shows_no_name_until_it_has_its_tombstones_from_the_others(

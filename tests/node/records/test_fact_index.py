@@ -9,7 +9,7 @@ from caretrace.protocol.ids import IdKind
 from node.fhir.facts import Address, Facts
 from node.records import fact_index
 from node.records.deposits import About
-from node.records.fact_index import Known
+from node.records.fact_index import VersionFacts
 from node.records.filing import _pieces_of
 from node.records.filing_plan import KnownRecords
 from node.vault.errors import VaultFullError
@@ -39,7 +39,7 @@ class File:
     def name(self, record: bytes, name: str) -> None:
         names = {*self.names.get(record, ()), name}
         facts = Facts(content=record.hex(), address=Address(system="lab"), names=frozenset(names))
-        self.known.keep(record, Known(PIA.key, IdKind.RECORD.id(record), facts))
+        self.known.keep(record, VersionFacts(PIA.key, IdKind.RECORD.id(record), facts))
         self.names[record] = names
 
     async def add(self, name: str) -> bytes:

@@ -11,7 +11,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.consent import Period, Revoke
 from caretrace.protocol.record import HoldRecord, RegisterRecord
 from caretrace.protocol.transaction import derived_id
-from node.member.custodian import Withheld, WithheldError
+from node.member.custodian import PeerRefusal, WithheldError
 from node.records.access import CONTENT_ANSWER, KEY_ANSWER, CustodianUnreachableError, KeyRequest
 from node.records.copies import CopyError
 from node.records.deposits import About
@@ -20,7 +20,7 @@ from tests.support.provisions import provision
 from tests.support.small_ledger import service
 
 UNKNOWN = b"\x07" * 32
-NOT_YOURS = Withheld("access.not_found", "the ledger has no such permit for a reader of this member")
+NOT_YOURS = PeerRefusal("access.not_found", "the ledger has no such permit for a reader of this member")
 
 
 async def test_no_key_and_no_content_without_a_permit(hospitals: Hospitals) -> None:
@@ -117,7 +117,7 @@ async def test_only_the_custodian_of_a_record_serves_it(hospitals: Hospitals) ->
 
     answer = KEY_ANSWER.decode(await hospitals.east.gatekeeper.on_key_request("south", encode(KeyRequest(access, 0))))
 
-    assert isinstance(answer, Withheld)
+    assert isinstance(answer, PeerRefusal)
     assert answer.code == "access.not_custodian"
 
 
@@ -189,4 +189,4 @@ def test_bytes_that_are_no_request_are_answered_with_a_refusal(hospitals: Hospit
     content = trio.run(hospitals.north.gatekeeper.on_content_request, "east", payload)
 
     answers = (KEY_ANSWER.decode(key), CONTENT_ANSWER.decode(content))
-    assert all(isinstance(answer, Withheld) and answer.code == "bytes.malformed" for answer in answers)
+    assert all(isinstance(answer, PeerRefusal) and answer.code == "bytes.malformed" for answer in answers)

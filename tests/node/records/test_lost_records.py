@@ -10,7 +10,7 @@ import trio
 
 from caretrace.protocol.codec import encode
 from caretrace.protocol.record import DestroyedRecord, RequestErasure
-from node.member.custodian import Withheld
+from node.member.custodian import PeerRefusal
 from node.records.copies import COPY_ANSWER, COPY_REQUEST, CopyError, CopyRequest
 from node.records.held_records import Findings
 from node.vault.data_keys import DataKey
@@ -134,7 +134,7 @@ async def test_who_should_have_destroyed_a_record_gets_it_from_nobody(hospitals:
     afterwards = await refused(hospitals, hospitals.north)
     answers.append(COPY_ANSWER.decode(await hospitals.east.copies.on_request("north", asked)))
 
-    codes = [answer.code for answer in answers if isinstance(answer, Withheld)]
+    codes = [answer.code for answer in answers if isinstance(answer, PeerRefusal)]
     assert [while_it_owes, afterwards] == codes == ["record.erased", "record.not_holder"]
     assert hospitals.north.files() == []
 

@@ -10,7 +10,7 @@ from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import encode
 from caretrace.protocol.transaction import derived_id
 from node.contracts.entries import ACCESSES
-from node.member.custodian import Withheld, WithheldError
+from node.member.custodian import PeerRefusal, WithheldError
 from node.mempool import Mempool
 from node.records.access import KEY_ANSWER, KeyRequest, ReleasedKey
 from node.vault.vault import PIECE_BYTES
@@ -185,7 +185,7 @@ async def test_a_custodian_that_lags_too_far_says_that_it_may_be_asked_again(
     answer = await hospitals.north.gatekeeper.on_key_request("south", encode(KeyRequest(access, height + 1)))
 
     withheld = KEY_ANSWER.decode(answer)
-    assert isinstance(withheld, Withheld)
+    assert isinstance(withheld, PeerRefusal)
     assert withheld.code == "vault.unreachable"
     assert hospitals.servings(access) == []
 

@@ -10,7 +10,7 @@ from caretrace.protocol.consent import Exclude, Grant, Period
 from caretrace.protocol.emergency import OpenEmergency
 from caretrace.protocol.people import Delegate
 from caretrace.protocol.transaction import derived_id
-from node.member.custodian import Withheld, WithheldError
+from node.member.custodian import PeerRefusal, WithheldError
 from node.records.copies import COPY_ANSWER, CopyError, CopyRequest
 from node.records.deposits import About
 from tests.support.hospitals import BEN, PIA, Hospitals, blob_of, content_of, copied, hold, refusal_of, whole
@@ -175,7 +175,7 @@ async def test_a_node_that_would_not_keep_the_details_of_a_record_gets_no_copy(h
     asked = encode(CopyRequest(hospitals.record, 0, None))
     answer = COPY_ANSWER.decode(await hospitals.north.copies.on_request("east", asked))
 
-    assert isinstance(answer, Withheld)
+    assert isinstance(answer, PeerRefusal)
     assert answer.code == "record.not_permitted"
 
 

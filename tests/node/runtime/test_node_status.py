@@ -19,7 +19,7 @@ from caretrace.protocol.versions import NEWEST
 from node.config import Config, Home
 from node.replication.chain import DivergedError
 from node.replication.peer_info import RivalRuns, Run
-from node.runtime.ledger import Opened, open_ledger, open_vote_log
+from node.runtime.ledger import OpenLedger, open_ledger, open_vote_log
 from node.runtime.parts import Parts, wall_ms
 from node.runtime.status import NodeStatus
 from node.views.rendering import show_time_ms
@@ -51,7 +51,7 @@ async def node_status_of(
         vote_log = None
     keys = {"node": node.seed, "service": service(name).seed}
     keys["encryption"] = sealing_secret(of_member(name, "encryption"))
-    parts = Parts(home, config, genesis, keys, Opened(ledger, vote_log), invite=invite)
+    parts = Parts(home, config, genesis, keys, OpenLedger(ledger, vote_log), invite=invite)
     async with parts.network.run(), trio.open_nursery() as nursery:
         parts.start(nursery, partial(secrets.token_bytes, 16))
         await trio.testing.wait_all_tasks_blocked(0.01)

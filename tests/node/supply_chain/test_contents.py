@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from node.supply_chain.parts import SupplyChain
-from node.supply_chain.sending import Done
+from node.supply_chain.sending import Submission
 from node.supply_chain.stock import TradeError
 from tests.support.json_views import as_json
 from tests.support.supply import GTIN, LOT
@@ -27,7 +27,7 @@ def traders(tmp_path: Path) -> Iterator[Traders]:
     traders.close()
 
 
-def accepted(traders: Traders, done: list[Done]) -> None:
+def accepted(traders: Traders, done: list[Submission]) -> None:
     assert [traders.outcome(each).code for each in done] == ["ok"] * len(done)
 
 

@@ -7,7 +7,7 @@ import pytest
 
 from node.supply_chain.operations import Agreement
 from node.supply_chain.parts import SupplyChain
-from node.supply_chain.sending import Done
+from node.supply_chain.sending import Submission
 from node.supply_chain.stock import TradeError
 from tests.support.json_views import as_json
 from tests.support.served import until
@@ -41,7 +41,7 @@ async def shipped(traders: Traders) -> bytes:
     return shipment
 
 
-def accepted(traders: Traders, done: list[Done]) -> None:
+def accepted(traders: Traders, done: list[Submission]) -> None:
     assert [traders.outcome(each).code for each in done] == ["ok"] * len(done)
 
 
