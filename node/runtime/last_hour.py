@@ -10,11 +10,12 @@ from msgspec import UNSET
 from caretrace.answers.network import LastHour, NetworkEvent, Sample
 from caretrace.protocol.block import OUTCOME, Event
 from caretrace.protocol.members import EquivocationProven, ProposalEnded, ProposalMade, ProposalVoted
+from node.member.context import MemberContext
+from node.member.followers import SingleJob
 from node.replication.chain import NewBlock
 
 HOUR_MS = 3_600_000
 INTERVAL_MS = 10_000
-LOOK_EVERY_S = 1
 # A node needs some seconds to connect. Until then, a missing member is no news.
 STARTING_MS = 10_000
 EVENTS_MAX = 100
@@ -72,12 +73,6 @@ class Recorder:
             events=[each for each in self._events if each.time_ms >= now_ms - HOUR_MS],
         )
 
-    async def run(self, observe: Callable[[], Observation]) -> None:
-        """Look at the network each second, until cancelled."""
-        while True:
-            await trio.sleep(LOOK_EVERY_S)  # First, because the engine may start after this task.
-            self.on_observation(observe())
-
     def on_observation(self, seen: Observation) -> None:
         """Note the lag, and what has changed since the last look."""
         now_ms = self._wall_ms()
@@ -128,6 +123,26 @@ class Recorder:
             self._samples = {at: each for at, each in self._samples.items() if now_ms - HOUR_MS <= at <= now_ms}
             self._samples[start_ms] = Sample(time_ms=start_ms)
         return self._samples[start_ms]
+
+
+class Sampler(SingleJob):
+    """Shows the network to a recorder each second."""
+
+    name = "last_hour"
+    follows_blocks = False
+    rescan_s = 0.0
+    gather_s = 1.0  # The pause comes before each look, because the engine may start after this task.
+
+    def __init__(self, context: MemberContext, recorder: Recorder, observe: Callable[[], Observation]) -> None:
+        """Look with ``observe``."""
+        super().__init__(context)
+        self._recorder = recorder
+        self._observe = observe
+
+    async def do(self) -> bool:
+        """Look once."""
+        self._recorder.on_observation(self._observe())
+        return True
 
 
 def _vote_in(event: Event) -> tuple[str, str] | None:

@@ -10,7 +10,7 @@ from contextlib import ExitStack
 
 import pytest
 
-import node.runtime.parts  # noqa: F401 - loads all followers
+import node.runtime.process  # noqa: F401 - loads all followers
 from caretrace.protocol.people import ChooseMember
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.record import RequestErasure
@@ -50,6 +50,8 @@ from tests.support.traders import Traders
 
 CASES = {}
 OWN_TESTS = {
+    # This one owes no work that a node could miss.
+    "last_hour": "test_the_node_looks_each_second_and_first_after_the_other_tasks_have_started",
     # These need an EHR.
     "source_files": "test_a_node_that_was_stopped_copies_the_files_of_the_consents_that_it_has_missed",
     "source_first": "test_an_emergency_gets_allergies_while_other_files_hang",

@@ -9,7 +9,16 @@ from msgspec import UNSET
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.codec import encode
 from caretrace.protocol.members import ProposalEnded, ProposalVoted
-from node.runtime.last_hour import EVENTS_MAX, HOUR_MS, STARTING_MS, TIMED_CALLS_MAX, Observation, Recorder, lag_of
+from node.runtime.last_hour import (
+    EVENTS_MAX,
+    HOUR_MS,
+    STARTING_MS,
+    TIMED_CALLS_MAX,
+    Observation,
+    Recorder,
+    Sampler,
+    lag_of,
+)
 
 START_MS = 1_800_000_000_000
 WELL = Observation(connected={"east": True, "west": True}, has_quorum=True, leader="east", view=(0, 0), lag=0)
@@ -69,12 +78,13 @@ def test_blocks_that_are_fetched_late_count_at_their_own_time() -> None:
     assert (node.figures("calls"), node.figures("lag")) == ([2, 1], [None, 2])
 
 
-async def test_the_first_look_comes_after_the_other_tasks_have_started(autojump_clock) -> None:
+async def test_the_node_looks_each_second_and_first_after_the_other_tasks_have_started(autojump_clock) -> None:
     looks = []
-    with trio.move_on_after(1.5):
-        await Node().recorder.run(lambda: looks.append(trio.current_time()) or WELL)
+    node, context = Node(), SimpleNamespace(wall_ms=lambda: START_MS)
+    with trio.move_on_after(3.5):
+        await Sampler(context, node.recorder, lambda: looks.append(trio.current_time()) or replace(WELL, lag=2)).run()
 
-    assert looks == [1]
+    assert (looks, node.figures("lag")) == ([1, 2, 3], [2])
 
 
 async def test_the_slowest_call_of_this_node_sets_the_time_to_commit(autojump_clock) -> None:
