@@ -11,6 +11,7 @@ from caretrace.protocol.codec import encode
 from caretrace.protocol.genesis import check_body
 from caretrace.protocol.refusals import REFUSALS, explain
 from caretrace.protocol.transaction import BODY, METHODS, Transaction, decode_transaction, encode_envelope
+from caretrace.protocol.versions import RELEASED
 from node.contracts.protocol import PROTOCOL, ProtocolEntry
 from node.contracts.rule import ContractError
 from node.execution import details_of_version_0, transition
@@ -20,7 +21,6 @@ from tests.support.small_ledger import SmallLedger
 from tests.support.stored_files import FIXTURES
 
 SINCE_VERSION_1 = FIXTURES.with_name("version_2")
-VERSION_3 = FIXTURES.with_name("version_3")
 UNSIGNED = bytes(64)
 
 
@@ -77,27 +77,29 @@ def test_later_versions_still_decide_the_recorded_calls_of_version_0_as_they_did
     assert [replay(chain, version) for chain in recorded_chains()] == results[str(version)]
 
 
-def test_every_recorded_call_of_version_3_still_gives_the_same_bytes() -> None:
-    chains = recorded_chains(VERSION_3)
+@pytest.mark.parametrize("version", range(3, RELEASED + 1))
+def test_every_recorded_call_of_a_later_version_still_gives_the_same_bytes(version: int) -> None:
+    chains = recorded_chains(FIXTURES.with_name(f"version_{version}"))
     bodies = (body for chain in chains for block in chain["blocks"] for body in block["bodies"])
     recorded = {transaction(body).body.method for body in bodies}
 
     assert [replay(chain) for chain in chains] == [chain["result"] for chain in chains]
-    assert {name for name, method in METHODS.items() if method.since == 3} <= recorded
+    assert {name for name, method in METHODS.items() if method.since == version} <= recorded
 
 
-def under_version_3(chain: dict[str, Any]) -> str:
+def result_under(version: int, chain: dict[str, Any]) -> str:
     """A few chains cannot go on, such as when a vote for a validator only offers a seat."""
     try:
-        return replay(chain, 3)
+        return replay(chain, version)
     except BlockInvalidError as error:
         return error.code
 
 
-def test_version_3_still_decides_the_recorded_calls_of_version_0_as_it_did() -> None:
-    results = json.loads((VERSION_3 / "calls_of_version_0.json").read_text())
+@pytest.mark.parametrize("version", range(3, RELEASED + 1))
+def test_a_later_version_still_decides_the_recorded_calls_of_version_0_as_it_did(version: int) -> None:
+    results = json.loads((FIXTURES.with_name(f"version_{version}") / "calls_of_version_0.json").read_text())
 
-    assert list(map(under_version_3, recorded_chains())) == results
+    assert [result_under(version, chain) for chain in recorded_chains()] == results
 
 
 def test_every_recorded_refusal_can_be_stored_and_shown_in_version_1(monkeypatch: pytest.MonkeyPatch) -> None:
