@@ -5,6 +5,7 @@ emergency, she excludes south, and west reads in a treatment. Then somebody remo
 """
 
 import json
+import re
 import subprocess
 import sys
 import time
@@ -48,6 +49,8 @@ AT_NORTH = ("--node", "north")
 LOOKS = ("audit", "patient", "pia", "--looks", "--prove", *AT_NORTH)
 PEOPLE = [WIM, BEN, DORA, BEN, NURSE, NURSE]
 """Who has a row in the list, the newest first."""
+SEALED = re.compile(r"match its seals: [3-6] of \d")
+"""The nurse has three lines. The officer's looks are lines too, and may come before or after the morning's seal."""
 
 
 @pytest.fixture
@@ -182,8 +185,7 @@ def see_the_page(phone: Browser, days: list[str]) -> None:
     phone.press("#all-activity")
     phone.see("[data-page=seen] #checked.passed")
     phone.press("#covered.passed summary")
-    # The privacy officer's two looks and the inbox are lines too, and their hour is not sealed yet.
-    assert "name no entry that is missing" in phone.see("#covered", "match its seals: 3 of 6")
+    assert SEALED.search(phone.see("#covered", "name no entry that is missing"))
     phone.see("main", "looked you up for the hospital's administration")
     assert [name for name in texts(phone, "[data-came] strong") if name in PEOPLE] == PEOPLE
     assert [day for each in texts(phone, "main h2") for day in days if each.endswith(day)] == days
@@ -208,9 +210,10 @@ def printed(phone: Browser) -> str:
 def see_the_printout(phone: Browser) -> None:
     paper = printed(phone)
 
-    shown = (*PEOPLE, SAID, "The list of", "refused", "Excluded somebody", "hospital has declared", "seals: 3 of 6")
+    shown = (*PEOPLE, SAID, "The list of", "refused", "Excluded somebody", "hospital has declared")
     times = ("11:50 PM", "12:10 AM", "12:20 AM", "Lab results")
     assert [each for each in (*shown, *times) if each not in paper] == [], paper
+    assert SEALED.search(paper)
     assert "Print the list" not in paper
 
 
@@ -226,7 +229,7 @@ def see_the_officers_pages(desk: Browser) -> None:
     deeds = ("Read in an emergency", "Was refused", "treatment that the hospital has declared", "Lab results (2)")
     assert [each for each in deeds if each not in listed] == []
     desk.press("#check-logs")
-    desk.see("#seals", "match its seals: 3 of ")
+    assert SEALED.search(desk.see("#seals", "match its seals"))
     check(desk)
 
 
