@@ -63,6 +63,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         hers.see("#said", "Stopped")
 
 
+@pytest.mark.long
 def test_a_physician_opens_the_pages_of_a_patient_for_whom_they_act(network: RunningNetwork) -> None:
     pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
     vera = register(network, "vera", "north")
@@ -224,7 +225,7 @@ def sign_in(browser: Browser, page: str, network: RunningNetwork, name: str) -> 
 
 
 def act_for_her(his: Browser) -> None:
-    his.press("nav a", "Schlüssel")
+    his.press("nav a", "Konto")
     his.press("a", "Wen ich vertrete")
     his.see("article", "die Akte sehen und entscheiden, wer sie lesen darf")
     check(his, NOT_CLOSE)
@@ -241,7 +242,7 @@ def act_for_her(his: Browser) -> None:
 
 
 def name_a_new_key(his: Browser, patient: str, new_key: str) -> None:
-    his.press("nav a", "Schlüssel")
+    his.press("nav a", "Konto")
     his.press("a", "Jemand hat den Schlüssel verloren")
     # The command line shows the new key alone.
     his.write("[name=code]", new_key)

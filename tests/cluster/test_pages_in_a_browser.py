@@ -10,7 +10,6 @@ import pytest
 
 from tests.support.browser import Browser, browsing
 from tests.support.firefox import browsing_with_firefox
-from tests.support.patience import pause
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.source_tree import ROOT
 
@@ -80,8 +79,8 @@ def check(browser: Browser, *expected: str) -> None:
     """Nothing on the page is out of reach for somebody, covered, too wide, or complained of by the browser."""
     if not browser.run("return 'axe' in window"):
         browser.run(axe())
-    # A slow page first shows its notes and "Loading", without a heading.
-    until(lambda: browser.run("return document.querySelector('h1') !== null"))
+    # Until a page is loaded, the one before it is shown, or "Loading" without a heading.
+    until(lambda: browser.run("return document.querySelector('main:not([aria-busy]) h1') !== null"))
     assert browser.run_until_done(CHECK, ALL_WCAG) == []
     assert browser.run(WIDER) == 0
     assert browser.run(COVERED) == []
@@ -110,10 +109,7 @@ def test_a_patient_sees_an_emergency_lets_the_physician_in_and_takes_it_back(
     with browsing() as phone, browsing() as ward:
         phone.resize(*PHONE)
         ward.resize(*DESKTOP)
-        sign_in(phone, pages["north"], "patient")
-        phone.see(".none", "No reading by others through CareTrace")
-        sign_in(ward, pages["south"], "practitioner")
-        ward.see(".none", "Nobody has let you in by name yet")
+        see_that_nothing_has_happened(phone, ward, pages)
 
         break_the_glass(ward)
         read(ward, "laboratory", "Glucose")
@@ -170,7 +166,7 @@ def test_who_has_a_key_file_signs_in_by_a_wrong_clock_and_checks_a_proof(
         phone.see("#said", "Ihre anderen Freigaben gelten wieder")
         check(phone)
 
-        phone.press("nav a", "Schlüssel")
+        phone.press("nav a", "Konto")
         assert own_code(phone) == registered["patient"]
         phone.press("#sign-out")
         phone.press("#sign-out-sure")
@@ -316,10 +312,8 @@ def own_code(browser: Browser) -> str:
 def sign_in(browser: Browser, page: str, kind: str) -> None:
     browser.open(page)
     browser.see(".welcome", "See who has read your health data")
-    check(browser)
     browser.press(f"#try-{kind}")
     browser.see("#said", "You are signed in")
-    check(browser)
 
 
 def sign_out(browser: Browser) -> None:
@@ -327,6 +321,18 @@ def sign_out(browser: Browser) -> None:
     browser.press("#sign-out")
     browser.press("#sign-out-sure")
     browser.see("#said", "You are signed out")
+
+
+def see_that_nothing_has_happened(phone: Browser, ward: Browser, pages: dict[str, str]) -> None:
+    for browser, node, kind in ((phone, "north", "patient"), (ward, "south", "practitioner")):
+        browser.open(pages[node])
+        check(browser)
+        sign_in(browser, pages[node], kind)
+        check(browser)
+    phone.see("#week h2", "Nobody is listed for this week")
+    phone.press("nav a", "Activity")
+    phone.see(".none", "No reading by others through CareTrace")
+    ward.see(".none", "Nobody has let you in by name yet")
 
 
 def break_the_glass(ward: Browser) -> None:
@@ -396,7 +402,7 @@ def take_it_back(phone: Browser) -> None:
     phone.see("h1", "Dr Ben Osei may read. Stop this?")
     phone.connect(is_connected=False)
     phone.press(".sure")
-    pause(1)
+    phone.see("#said", "What you did is kept")
     phone.connect(is_connected=True)
     phone.see("#said", "Taken back")
     assert phone.run("return document.querySelector('#heard').textContent").startswith("Taken back")
@@ -423,6 +429,7 @@ def take_everything_along(phone: Browser, folder: Path) -> None:
     phone.press("#take")
     phone.see("#taken", "Saved, with 18 records")
     check(phone)
+    until(lambda: any(folder.glob("health-records-*.json")))
     (saved,) = folder.glob("health-records-*.json")
     bundle = json.loads(saved.read_text("utf-8"))
     # Each record has its resource, its bytes and its proof. They were registered together, so they share one receipt.

@@ -15,7 +15,7 @@ from tests.support.desk import add_person, scan_phone
 from tests.support.jumping_clock import clocked_network, let_pass, needs_compiler
 from tests.support.running_network import RunningNetwork
 
-pytestmark = [pytest.mark.cluster, needs_compiler]
+pytestmark = [pytest.mark.cluster, pytest.mark.long, needs_compiler]
 
 EIGHT_DAYS_S = 8 * 24 * 3600
 SAID = "Found unconscious, wears an insulin pump"
@@ -44,7 +44,7 @@ def test_who_has_lost_their_phone_sees_their_old_data_again(network: RunningNetw
         code = make_a_new_key(phone, olga)
         with browsing("de") as his:
             sign_in(his, pages["west"], network, "tim")
-            his.press("nav a", "Schlüssel")
+            his.press("nav a", "Konto")
             his.press("a", "Jemand hat den Schlüssel verloren")
             confirm(his, code, "noch eine Person")
         phone.see("#first-step", "One person has confirmed it")

@@ -170,6 +170,8 @@ def test_desk_physician_nurse_and_officer_work_with_their_logins(
     assert "Dr Kenji Ito" in pc.see(".emergency", SAID)
     pc.run("location.hash = 'allowed'")
     assert "Ana Costa" in pc.see(".request", "For your appointment on Monday")
+    pc.press(".request .yes")
+    pc.see("[data-consent]", "Ana Costa may read")
 
 
 def register_a_patient(pc: Browser) -> None:
@@ -219,7 +221,7 @@ def judge(pc: Browser) -> None:
     pc.see("td", "in an emergency")
     check(pc)
     pc.press("nav a", "Readings")
-    pc.see("article", "Dr Kenji Ito")
+    pc.see("[data-finding=here]", "Dr Kenji Ito")
     check(pc)
     pc.press("nav a", "Emergencies")
     pc.press("[data-case] button", "It was no emergency")

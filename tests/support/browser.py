@@ -18,12 +18,17 @@ from tests.support.patience import PATIENCE_S
 _ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
 _WINDOWS = ("window", "window/handles")
 _PORT = re.compile(r"successfully on port (\d+)")
+_STARTS_MAX = 20
 # How the driver's errors begin if the page replaces an element, or moves it to where something else is on top.
 _MOVING = ("stale element", "element click intercepted")
 # Chromium's own toolbar and address bar, and a process kept in reserve, take a quarter of a short visit's work.
 _UNUSED = "InitialWebUI,WebUIReloadButton,WebUIOmniboxPopup,WebUIOmniboxAimPopup,SpareRendererForSitePerProcess"
+# Drawing and networking in processes of their own take a fifth of the rest.
+_IN_ONE_PROCESS = ("--in-process-gpu", "--enable-features=NetworkServiceInProcess2")
+# While the next page loads, the one before it is still shown. Only the message there is not about to be replaced.
 _FIND = """
-    const found = [...document.querySelectorAll(arguments[0])].filter((each) => each.checkVisibility())
+    const found = [...document.querySelectorAll(arguments[0])]
+      .filter((each) => each.checkVisibility() && !each.closest('main[aria-busy] > :not(#said)'))
       .find((each) => (each.innerText ?? '').includes(arguments[1]));
     if (!found) return null;
     """
@@ -42,6 +47,7 @@ class Browser:
         arguments = ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", f"--lang={language}"]
         # Without the cache, a page that is left has ended, as if it were closed.
         arguments.append(f"--disable-features={_UNUSED},BackForwardCache")
+        arguments.extend(_IN_ONE_PROCESS)
         arguments.append("--disable-lcd-text")  # Letters with coloured edges make pictures larger.
         options = {"args": arguments, "prefs": {"intl.accept_languages": language}}
         wanted = {"browserName": "chrome", "goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "ALL"}}
@@ -181,13 +187,28 @@ class Browser:
 @contextmanager
 def browsing(language: str = "en") -> Iterator[Browser]:
     """Open a browser that knows nobody yet."""
+    with _driver() as address, closing(Browser(address, language)) as browser:
+        yield browser
+
+
+@contextmanager
+def _driver() -> Iterator[str]:
+    """Run chromedriver, and yield its address."""
     program = shutil.which("chromedriver")
     assert program, "chromedriver is missing: scripts/setup --tests installs it, or says how"
-    with subprocess.Popen([program, "--port=0"], stdout=subprocess.PIPE, text=True) as driver:
-        try:
-            assert driver.stdout is not None
-            port = next(found[1] for line in driver.stdout if (found := _PORT.search(line)))
-            with closing(Browser(f"http://127.0.0.1:{port}", language)) as browser:
-                yield browser
-        finally:
-            driver.terminate()
+    for _ in range(_STARTS_MAX):
+        said = ""
+        with subprocess.Popen([program, "--port=0"], stdout=subprocess.PIPE, text=True) as driver:
+            try:
+                assert driver.stdout is not None
+                for line in driver.stdout:
+                    said += line
+                    if found := _PORT.search(line):
+                        yield f"http://127.0.0.1:{found[1]}"
+                        return
+            finally:
+                driver.terminate()
+        # It takes a free port of IPv6, and ends if a connection has the same port of IPv4.
+        if "port not available" not in said:
+            break
+    raise AssertionError(f"chromedriver does not start:\n{said}")
