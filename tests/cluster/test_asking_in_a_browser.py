@@ -9,22 +9,21 @@ from tests.cluster.test_pages_in_a_browser import DESKTOP, PHONE, check, find_th
 from tests.support.browser import browsing
 from tests.support.running_network import RunningNetwork, running_network
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 SAID = "I see you on Monday and need your last blood tests"
 
 
 @pytest.fixture(scope="module")
-def newest(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    """A network that follows the draft rules."""
+def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder = tmp_path_factory.mktemp("ask") / "net"
     with running_network(folder, has_people=True, is_one_story=True) as running:
         yield running
 
 
 @pytest.fixture(scope="module")
-def pages(newest: RunningNetwork) -> dict[str, str]:
-    return {node["name"]: node["pages"] for node in newest.ask("testnet", "status")["nodes"]}
+def pages(network: RunningNetwork) -> dict[str, str]:
+    return {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
 
 
 def test_a_physician_asks_and_reads_what_the_patient_allows(pages: dict[str, str]) -> None:
@@ -57,19 +56,19 @@ def test_a_physician_asks_and_reads_what_the_patient_allows(pages: dict[str, str
         check(ward, r"/v1/records\?patient=.* 403")
 
 
-def test_who_decides_for_a_patient_answers_a_request(newest: RunningNetwork, pages: dict[str, str]) -> None:
-    vera, tim = (register(newest, *who) for who in (("vera", "north"), ("tim", "south")))
-    newest.ask("key", "new", "kim", "--kind", "practitioner", "--no-passphrase")
-    newest.ask("practitioner", "enrol", "kim", "--role", "physician", "--node", "south")
+def test_who_decides_for_a_patient_answers_a_request(network: RunningNetwork, pages: dict[str, str]) -> None:
+    vera, tim = (register(network, *who) for who in (("vera", "north"), ("tim", "south")))
+    network.ask("key", "new", "kim", "--kind", "practitioner", "--no-passphrase")
+    network.ask("practitioner", "enrol", "kim", "--role", "physician", "--node", "south")
     scope = ("--scope", "consent", "--until", "365d")
-    newest.ask("patient", "delegate", "--to", "tim", *scope, "--as", "vera", "--node", "north")
-    newest.settle()
+    network.ask("patient", "delegate", "--to", "tim", *scope, "--as", "vera", "--node", "north")
+    network.settle()
     asking = ("--patient", "vera", "--purpose", "TREAT", "--until", "30d", "--words", SAID, "--as", "kim")
-    newest.ask("access", "ask", *asking, "--node", "south")
-    newest.settle()
+    network.ask("access", "ask", *asking, "--node", "south")
+    network.settle()
 
     with browsing() as his:
-        sign_in(his, pages["north"], newest, "tim")
+        sign_in(his, pages["north"], network, "tim")
         his.press("nav a", "Account")
         his.press("a", "For whom I act")
         his.see(f"[data-patient='{vera}']", "1 request waits for an answer")
@@ -81,5 +80,5 @@ def test_who_decides_for_a_patient_answers_a_request(newest: RunningNetwork, pag
         his.press("#let-in")
         his.see("#grant", "What a physician usually needs")
         check(his, NOT_CLOSE)
-    (consent,) = newest.ask("consent", "list", "--patient", "vera", "--node", "north")["consents"]
+    (consent,) = network.ask("consent", "list", "--patient", "vera", "--node", "north")["consents"]
     assert (consent["patient"], consent["delegate"]) == (vera, tim)

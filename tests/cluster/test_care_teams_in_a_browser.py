@@ -9,7 +9,7 @@ from tests.cluster.test_pages_in_a_browser import check
 from tests.support.browser import browsing
 from tests.support.running_network import RunningNetwork
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 ENTER = "\ue007"
 

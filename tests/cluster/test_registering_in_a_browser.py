@@ -96,6 +96,7 @@ def register_at_the_desk(desk: Browser, photo: Path, code: str, letters: str) ->
     check(desk)
 
 
+@pytest.mark.long
 def test_whoever_starts_again_while_the_desk_confirms_is_not_signed_in(network: RunningNetwork) -> None:
     pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
     with browsing() as phone:
@@ -121,6 +122,7 @@ def test_whoever_starts_again_while_the_desk_confirms_is_not_signed_in(network: 
 
 
 def sign_in_with_the_printed_key(phone: Browser, folder: Path) -> None:
+    until(lambda: any(folder.glob("caretrace-*.key")))
     (key_file,) = folder.glob("caretrace-*.key")
     phone.press("#to-backup")
     phone.write("[name=file]", str(key_file))

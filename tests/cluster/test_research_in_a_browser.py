@@ -58,7 +58,7 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
         assert joined(network) == {study}
 
         assert network.ask(*exporting)["records"] == 1
-        phone.press("nav a", "Who saw")
+        phone.press("nav a", "Activity")
         phone.see("main", "got your records for a study")
         open_page(phone)
         phone.see(f"[data-study={study}] .received", "It has received your records")

@@ -180,6 +180,7 @@ def mark_a_line_and_its_delivery(officer: Browser) -> None:
     officer.see("[data-source=ehr]", "has gaps")
 
 
+@pytest.mark.long
 def test_an_officer_works_through_the_inbox(network: RunningNetwork, tmp_path: Path) -> None:
     import_a_day(network, tmp_path)
     with staff_pages(network, "south") as officer:

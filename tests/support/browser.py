@@ -23,8 +23,6 @@ _STARTS_MAX = 20
 _MOVING = ("stale element", "element click intercepted")
 # Chromium's own toolbar and address bar, and a process kept in reserve, take a quarter of a short visit's work.
 _UNUSED = "InitialWebUI,WebUIReloadButton,WebUIOmniboxPopup,WebUIOmniboxAimPopup,SpareRendererForSitePerProcess"
-# Drawing and networking in processes of their own take a fifth of the rest.
-_IN_ONE_PROCESS = ("--in-process-gpu", "--enable-features=NetworkServiceInProcess2")
 # While the next page loads, the one before it is still shown. Only the message there is not about to be replaced.
 _FIND = """
     const found = [...document.querySelectorAll(arguments[0])]
@@ -47,7 +45,6 @@ class Browser:
         arguments = ["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", f"--lang={language}"]
         # Without the cache, a page that is left has ended, as if it were closed.
         arguments.append(f"--disable-features={_UNUSED},BackForwardCache")
-        arguments.extend(_IN_ONE_PROCESS)
         arguments.append("--disable-lcd-text")  # Letters with coloured edges make pictures larger.
         options = {"args": arguments, "prefs": {"intl.accept_languages": language}}
         wanted = {"browserName": "chrome", "goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "ALL"}}
