@@ -155,6 +155,8 @@ class PatientFile(Struct, kw_only=True):
     checks: list[IdentityCheckNote]
     pages: str | None = None
     """The address of the pages on which patients claim a file."""
+    no_new_files: str | None = None
+    """The code with which this member refuses every new file without a key, such as that of this patient's child."""
 
 
 class NewIdentityCheck(Struct, kw_only=True):

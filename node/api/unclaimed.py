@@ -106,6 +106,7 @@ class UnclaimedFiles:
             )
             for each in await in_thread(self._registrar.checks.of, did)
         ]
+        obstacle = self._registrar.obstacle()
         return PatientFile(
             patient=patient,
             unclaimed=unclaimed,
@@ -117,6 +118,7 @@ class UnclaimedFiles:
             objected=await self._registrar.has_objected(did),
             checks=checks,
             pages=self._services.mailer.pages or None,
+            no_new_files=obstacle.code if obstacle else None,
         )
 
     @route(

@@ -257,6 +257,14 @@ class Registrar:
         why = self._too_old()
         return f"register_without_key has no effect: {why}" if self.is_on and why else ""
 
+    def obstacle(self) -> RegistrationError | None:
+        """Return why this member can register nobody without a key, or None if it can."""
+        if not self.is_on:
+            detail = "this hospital registers no patients without a key: register_without_key is off in config.toml"
+            return RegistrationError("registration.off", detail)
+        detail = self._too_old()
+        return RegistrationError("registration.version", detail) if detail else None
+
     def _too_old(self) -> str:
         # Under older rules, nobody could ever claim the file.
         if (version := version_in_force(self._context.state)) < SINCE_VERSION:
@@ -289,11 +297,8 @@ class Registrar:
             raise RegistrationError("registration.objected", "the patient has objected to a file without a key")
 
     def _require_possible(self, person: Demographics) -> None:
-        if not self.is_on:
-            detail = "this hospital registers no patients without a key: register_without_key is off in config.toml"
-            raise RegistrationError("registration.off", detail)
-        if detail := self._too_old():
-            raise RegistrationError("registration.version", detail)
+        if obstacle := self.obstacle():
+            raise obstacle
         if not (person.name and person.birth_date):
             detail = "a patient without a key needs a name and a birth date, or nobody could find or claim the file"
             raise RegistrationError("registration.incomplete", detail)

@@ -110,6 +110,7 @@ def see_the_first_page(phone: Browser, north: str) -> int:
     phone.see("#checked", "Checked")
     phone.see("#readers", "Dr Ben Osei, in an emergency")
     phone.see(".lookers [data-came=read]", f"Dr Ben Osei read {RECORDS}")
+    assert [name for name in (*TEAM, "Nora Berg") if name not in phone.see("#week")] == []
     check(phone)
     return loaded
 

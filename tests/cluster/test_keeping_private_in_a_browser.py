@@ -83,7 +83,7 @@ def let_in_by_name(phone: Browser) -> None:
     phone.write("[name=physician]", "Dr Nobody\n")
     phone.see("#said", "No physician has this name")
     phone.write("[name=physician]", "osei\n")
-    phone.press("#physicians button", "Dr Ben Osei, South Hospital")
+    phone.press(".physicians button", "Dr Ben Osei, South Hospital")
     phone.press(".choice", "All my records")
     check(phone)
     phone.press("#grant button.main")
@@ -99,7 +99,8 @@ def keep_private(phone: Browser) -> None:
     phone.see("#said", "This topic is private now")
     check(phone)
     phone.press("nav a", "Sharing")
-    phone.press("#to-private", "Private now: Mental health")
+    phone.see("#private-now", "Private now: Mental health")
+    phone.press("#to-private")
     phone.see("#topic-mental[aria-checked=true]")
 
 

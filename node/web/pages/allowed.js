@@ -1,7 +1,7 @@
 // Who may see my data: a sentence for each consent, and the way to take it back.
 import { LETTERS, parseDid, rawId, typedId } from '../js/bytes.js';
 import { callOf, commit, endExclusion, noteMember, provision as provisionOf, revoke } from '../js/ledger.js';
-import { get, getAll, HISTORY_MISSING } from '../js/node.js';
+import { get, getAll, HISTORY_MISSING, nowS } from '../js/node.js';
 import { left } from '../js/outbox.js';
 import { answerRequest, requestsOf, wordsOfRequest } from '../js/requests.js';
 import { day, listed, time, words, wordsWith } from '../words/words.js';
@@ -10,7 +10,7 @@ import { naming } from './naming.js';
 import { peopleOf, purposeWords, sentence, span, terms, whose } from './provisions.js';
 import { studyCard } from './research.js';
 import { isSwitch, stateOf, TOPICS } from './topics.js';
-import { doing, h, lead, nothing, say, summary, sure as twice } from './view.js';
+import { doing, h, lead, menuItem, nothing, say, summary, sure as twice } from './view.js';
 
 export async function show(here) {
   const { me, names, patient } = here;
@@ -35,19 +35,34 @@ export async function show(here) {
     requests.length > 0 && h('div', { class: 'stack' }, await Promise.all(requests.map((each) => requestCard(here, each)))),
     h('p', { class: requests.length + moved.length > 0 ? 'row part' : 'row' },
       h('a', { class: 'button main', id: 'let-in', href: '#let-in' }, words('allowed.letIn')),
-      h('a', { class: 'button', href: '#private' }, words('page.private'))),
+      h('a', { class: 'button', id: 'to-private', href: '#private' }, words('page.private'))),
     h('div', { class: 'stack part' },
-      standing.length ? standing : nothing(words('allowed.none'))),
-    ways(here, consents), past.length > 0 && pastCards(here, past),
+      await openEmergencies(here), standing.length ? standing : nothing(words('allowed.none')), privateTopics(consents)),
+    ways(here), past.length > 0 && pastCards(here, past),
   ];
 }
 
-/** The other pages of Sharing. The exclusions of the switches have no cards, so their topics are named here. */
-function ways(here, consents) {
+/** Who can read now because of an emergency. Somebody who only decides about consents may not know that. */
+async function openEmergencies({ me, names, patient, offers }) {
+  const { cases } = offers('seen') ? await get(me, '/v1/cases', { patient }) : { cases: [] };
+  // The node judges by its last block, which may be old.
+  const open = cases.filter(({ permits, until }) => permits && Date.parse(until) > nowS() * 1000);
+  names.learn(open);
+  return open.map(({ practitioner, until }) => h('section', { class: 'card alarm tight open-emergency' },
+    h('p', {}, h('strong', {}, names.person(practitioner).name)), h('p', {}, words('stop.emergency', { time: time(until) })),
+    h('p', {}, h('a', { href: '#seen' }, words('ways.emergency')))));
+}
+
+/** The exclusions of the switches have no cards, so their topics are named here. */
+function privateTopics(consents) {
   const topics = TOPICS.filter((topic) => stateOf(topic, consents).isOn).map(({ name }) => words(`topic.${name}`));
-  const hint = (page) => (page === 'private' && topics.length ? words('ways.privateNow', { topics: listed(topics) }) : words(`ways.${page}`));
-  return h('ul', { class: 'card ways part' }, ['private', 'care-team', 'research'].filter(here.offers).map((page) =>
-    h('li', {}, h('a', { id: `to-${page}`, href: `#${page}` }, words(`page.${page}`), h('small', {}, hint(page))))));
+  return topics.length > 0 && h('p', { class: 'card', id: 'private-now' }, words('ways.privateNow', { topics: listed(topics) }));
+}
+
+/** The other pages of Sharing. */
+function ways({ offers }) {
+  const pages = ['care-team', 'research'].filter(offers);
+  return pages.length > 0 && h('ul', { class: 'card menu part' }, pages.map((page) => menuItem(page, words(`ways.${page}`))));
 }
 
 const helperKey = (did, consents) => (consents.some((each) => each.kind === 'exclusion' && isStanding(each) && each.provision.practitioners.includes(did))

@@ -26,7 +26,7 @@ export async function show(here) {
   }
   const back = h('a', { href: here.me.isNew ? '#register' : '#me' }, words('app.back'));
   return [h('div', { class: 'no-print' }, h('h1', {}, words('page.backup')), lead(words('backup.lead'))), place,
-    h('p', { class: 'part no-print' }, back)];
+    h('p', { class: 'part soft no-print' }, words('backup.keep')), h('p', { class: 'no-print' }, back)];
 }
 
 async function sheet(did, json) {

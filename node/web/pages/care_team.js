@@ -7,6 +7,7 @@ import { codeField } from './codes.js';
 import { findPractitioner } from './let_in.js';
 import { isStanding } from './names.js';
 import { naming } from './naming.js';
+import { physicianSearch } from './physicians.js';
 import { peopleOf, sentence, terms } from './provisions.js';
 import { doing, h, lead, nothing, say, several, summary, sure } from './view.js';
 
@@ -64,17 +65,26 @@ function card(here, { team, practitioners }, consents, known) {
 /** Choose who joins a team, or with `team` null a new one. */
 function changing(here, team, known) {
   const { me, names } = here;
+  const box = (did, isChosen = false) => several('who', did, [names.person(did).name, h('small', {}, names.person(did).about)], isChosen);
+  const boxes = new Map(known.map((did) => [did, box(did)]));
+  const people = h('div', {}, [...boxes.values()]);
+  const byName = physicianSearch(here, (form, did) => {
+    boxes.get(did)?.remove();
+    people.append(boxes.set(did, box(did, true)).get(did));
+    say(words('team.chosen', { who: names.person(did).name }));
+  });
   const sign = doing(async (form) => {
+    if (byName.hasName(form)) return byName.search(form);
     const chosen = new FormData(form);
     const code = chosen.get('code').trim();
-    const joining = [...chosen.getAll('who'), ...(code ? [await findPractitioner(me, code)] : [])];
+    const joining = [...new Set([...chosen.getAll('who'), ...(code ? [await findPractitioner(me, code)] : [])])];
+    if (!joining.length) return say(words('team.nobody'), true);
     const made = await change(here, team, joining, []);
     await (team || !here.offers('let-in') ? here.show() : here.go('let-in', made));
-    say(words(team ? 'team.joined' : 'team.made'));
+    return say(words(team ? 'team.joined' : 'team.made'));
   });
-  return h('form', { class: 'card stack', 'data-changes': team ?? 'new', onsubmit: sign }, h('h2', {}, words('team.who')),
-    known.length > 0 && h('fieldset', {}, h('legend', {}, words('team.known')),
-      known.map((did) => several('who', did, names.person(did).name))),
-    codeField('code', words(known.length ? 'letIn.other' : 'letIn.code'), { hint: words('letIn.codeHint'), required: !known.length }),
+  return h('form', { class: 'card stack', 'data-changes': team ?? 'new', onsubmit: sign },
+    h('fieldset', {}, h('legend', {}, words('team.who')), people), byName.fields,
+    codeField('code', words('team.code'), { hint: words('letIn.codeHint'), required: false }),
     h('button', { class: 'main wide' }, words(team ? 'team.join' : 'team.make')));
 }

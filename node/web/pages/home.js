@@ -12,6 +12,7 @@ import { icon } from './view.js';
 /** @typedef {import('./activity/visits.js').Line} Line */
 
 const PEOPLE_SHOWN = 4;
+const OTHERS_NAMED = 12;
 const READERS_SHOWN = 6;
 const RECORDS_ASKED = 50;
 
@@ -40,9 +41,11 @@ export async function show(here) {
         <div class="checks">${week.checked}</div>
         <div class="stack">${emergencies}${notices}${peopleCard(here, week.people.filter(({ came, newest }) => came !== 'opened' || newest.patient !== patient))}</div>
       </section>
-      ${patient === me.did ? (about.successions ?? []).map((/** @type {any} */ each) => successionCard(names, each)) : omitted}
-      ${part('new', words('home.new'), records, '#records', words('home.toRecords'))}
-      ${readers ? part('readers', words('home.readers'), readers, '#allowed', words('home.toSharing')) : omitted}
+      <div class="stack">
+        ${patient === me.did ? (about.successions ?? []).map((/** @type {any} */ each) => successionCard(names, each)) : omitted}
+        ${part('new', words('home.new'), records, '#records', words('home.toRecords'))}
+        ${readers ? part('readers', words('home.readers'), readers, '#allowed', words('home.toSharing')) : omitted}
+      </div>
     </div>`;
 }
 
@@ -57,7 +60,7 @@ const part = (id, title, content, href, label) => html`
   <section class="card tight" id=${id}><h2>${title}</h2>${content}<a class="onward" href=${href}>${label}</a></section>`;
 
 /**
- * The newest people of the week. An emergency in which nothing was read has its own card instead.
+ * The newest people of the week, and the names of the others. An emergency in which nothing was read has its own card instead.
  * @param {any} here
  * @param {Awaited<ReturnType<typeof loadWeek>>['people']} people
  */
@@ -74,10 +77,18 @@ function peopleCard({ names }, people) {
         </div>
       </li>`;
   }
-  const more = people.length - PEOPLE_SHOWN;
-  const link = html`<a class="onward" id="all-activity" href="#seen">${more > 0 ? words('home.more', { count: more }) : words('home.toActivity')}</a>`;
-  return people.length ? html`<div class="card"><ul class="lookers">${people.slice(0, PEOPLE_SHOWN).map(row)}</ul>${link}</div>` : link;
+  const link = html`<a class="onward" id="all-activity" href="#seen">${words('home.toActivity')}</a>`;
+  const others = people.slice(PEOPLE_SHOWN).map(({ newest }) => personOf(names, newest).name);
+  return !people.length ? link : html`<div class="card"><ul class="lookers">${people.slice(0, PEOPLE_SHOWN).map(row)}</ul>
+    ${others.length ? html`<p class="also">${words('home.others', { names: listed(firstOf(others, OTHERS_NAMED)) })}</p>` : omitted}${link}</div>`;
 }
+
+/**
+ * The first names of a list, and then how many more it has.
+ * @param {unknown[]} names
+ * @param {number} count
+ */
+const firstOf = (names, count) => [...names.slice(0, count), ...names.length > count ? [words('home.more', { count: names.length - count })] : []];
 
 /**
  * "3 laboratory results and 1 medicine". Of many kinds, only the number of all records is said.
@@ -174,8 +185,7 @@ async function readerList({ me, names, patient }, person, week) {
     (research.rule?.status === 'set' || research.studies.length > 0 || permits.some(({ studies }) => studies.length)) && words('home.research'),
   ].filter(Boolean))];
   if (!readers.length) return html`<p>${words('home.noReaders')}</p>`;
-  const more = readers.length - READERS_SHOWN;
   return html`
-    <ul class="chips">${[...readers.slice(0, READERS_SHOWN), ...more > 0 ? [words('home.moreReaders', { count: more })] : []].map((name) => html`<li>${name}</li>`)}</ul>
+    <ul class="chips">${firstOf(readers, READERS_SHOWN).map((name) => html`<li>${name}</li>`)}</ul>
     <p class="soft">${words('home.limits')}</p>`;
 }

@@ -2,6 +2,7 @@
 import { fetchLooks, whose, withMarks } from '../js/looks.js';
 import { day, hasWords, number, time, words } from '../words/words.js';
 import { checkLine } from './activity/folds.js';
+import { initials } from './names.js';
 import { html, omitted } from './template.js';
 import { doing, h, icon, save, say } from './view.js';
 
@@ -163,6 +164,10 @@ function inWords(text, source) {
 export function staffMember(names, { member, actor, actor_name: name, actor_role: role, source }) {
   const hospital = names.hospital(member);
   const known = role && hasWords(`role.${role}`) ? words(`role.${role}`) : inWords(role, source);
+  // `caretrace web` has no login, and notes this word instead of a name.
+  if (name === 'operator' && source?.endsWith('caretrace-offices')) {
+    return { name: words('who.somebody', { hospital }), about: known ? words('who.roleAt', { role: known, hospital }) : '', initials: initials(hospital) };
+  }
   if (name) return { name, about: known ? words('who.roleAt', { role: known, hospital }) : hospital };
   return { name: words(known ? 'who.role' : 'who.somebody', { role: known, hospital }), about: words('who.code', { end: actor.slice(0, 6) }) };
 }

@@ -64,7 +64,7 @@ function listOf(here, kept) {
   return h('section', { class: 'card stack' },
     h('ul', { class: 'lines', id: 'boxes' }, openers.map((box, number) => h('li', { 'data-kind': box.kind }, described(box),
       sure(`remove-${number}`, words('openers.remove'), words(openers.length > 1 ? 'openers.removeSure' : 'openers.removeLast'), remove(box.place))))),
-    h('p', { id: 'other-copy' }, !other ? words('openers.noCopy')
+    h('p', { id: 'other-copy', class: other?.confirmed && 'soft' }, !other ? words('openers.noCopy')
       : words(other.confirmed ? 'openers.copied' : 'openers.notCopied', { hospital: names.hospital(other.member) })),
     h('p', { class: 'soft' }, words('openers.removeHint')));
 }
@@ -195,9 +195,8 @@ function replacing(here, canPasskey) {
     await note(here, { next: { ...next, hasReplaced: true } });
     await replaceKey(here);
   });
-  return h('section', { class: 'card alarm stack' }, h('p', { class: 'kind' }, icon('alert'), words('openers.stolen')),
-    h('p', {}, words('openers.why')),
-    summary(words('openers.replace'), h('form', { class: 'stack', id: 'new-key', onsubmit: replace },
+  return h('section', { class: 'card tight' }, h('p', { class: 'kind' }, icon('alert'), words('openers.stolen')),
+    summary(words('openers.replace'), h('form', { class: 'stack', id: 'new-key', onsubmit: replace }, h('p', {}, words('openers.why')),
       alternatives('how', words('openers.how'), [
         canPasskey && ['passkey', words('openers.howPasskey'), h('p', {}, words('openers.synced')), !me.name && nameField()],
         ['file', words('openers.newFile'), passphraseFields()]]),

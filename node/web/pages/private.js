@@ -31,20 +31,24 @@ export async function show(here) {
     isOwnHospital && here.offers('records') ? get(me, '/v1/sensitive-records', { patient }) : null]);
   const unnamed = consents.filter((each) => each.provision.tags.length > 0 && !each.provision.labels.length);
   const hospital = names.hospital(keeper);
-  const limits = ['guessed', 'ownSystem', 'others', 'visible', 'helpers', 'earlier', ...protocol.version < OWN_KEYS_SINCE ? ['oldVersion'] : []];
+  const limits = (/** @type {string[]} */ keys) => html`<ul class="dots tight">${keys.map((key) => html`<li>${words(`private.limit.${key}`, { hospital })}</li>`)}</ul>`;
+  const records = preview?.records.length ? preview.records : null;
   return html`<h1>${words('page.private')}</h1>
     <p class="lead">${words('private.lead')}</p>
     <div class="stack">
       ${patient === me.did ? omitted : html`<p>${whose(here, patient)}</p>`}
       ${preview?.not_covered.length ? alarm(words('private.notCovered', { hospitals: names.hospitals(preview.not_covered) })) : omitted}
       ${unnamed.length ? alarm(words('private.unnamed')) : omitted}
-      ${preview?.records.length ? html`<p class="soft">${words('private.noDiagnosis')}</p>` : omitted}
+      ${preview ? html`<p class="soft">${words(records ? 'private.noDiagnosis' : 'private.nothingFound')}</p>` : omitted}
       ${stateful({ consents, asking: '' }, (state, update) =>
-    html`<ul class="card topics">${TOPICS.map((topic) => row({ here, records: preview?.records ?? null, state, update }, topic))}</ul>`)}
+    html`<ul class="card topics">${TOPICS.map((topic) => row({ here, records, state, update }, topic))}</ul>`)}
       ${isOwnHospital ? omitted : html`<p class="soft" id="no-preview">${words('private.previewElsewhere', { hospital })}</p>`}
     </div>
-    <h2 class="part">${words('private.limits')}</h2>
-    <ul class="dots tight" id="limits">${limits.map((limit) => html`<li>${words(`private.limit.${limit}`, { hospital })}</li>`)}</ul>
+    <section class="card tight part" id="limits">
+      <h2>${words('private.limits')}</h2>
+      ${limits(['guessed', 'ownSystem', ...protocol.version < OWN_KEYS_SINCE ? ['oldVersion'] : []])}
+      <details><summary>${words('private.moreLimits')}</summary>${limits(['others', 'visible', 'helpers', 'earlier'])}</details>
+    </section>
     <p class="part"><a href="#allowed">${words('private.back')}</a></p>`;
 }
 

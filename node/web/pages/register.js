@@ -94,17 +94,17 @@ async function makingKeys(here) {
     const isKept = await here.enter({ ...me, isNew: true }, file);
     say(words(isKept ? 'register.made' : 'register.madeUnkept'), !isKept);
   });
-  const fileForm = h('form', { class: hasDid ? 'card stack part' : 'card stack', id: 'register', onsubmit: make, onchange },
+  const fileForm = h('form', { class: 'card stack', id: 'register', onsubmit: make, onchange },
     hasDid && !linked && [codeField('old', words(isClaim ? 'claim.code' : 'register.old'), { hint: words(isClaim ? 'claim.codeHint' : 'register.oldHint') }), verdict],
     h('h2', {}, words('register.choose')), passphraseFields(), h('button', { class: 'main' }, words('register.make')));
   return [
     h('h1', {}, words(title)),
     lead(words(about, { hospital: here.names.hospital(here.hospitals.member) })),
-    !hasDid && h('p', { class: 'card' }, words('claim.offer'), ' ', h('a', { id: 'claim-file', href: '#register/claim' }, words('claim.title'))),
-    hasDid && !isClaim && h('p', { class: 'card' }, words('register.haveFile'), ' ', h('a', { href: '#welcome' }, words('welcome.signIn'))),
+    !hasDid && h('p', { class: 'card aside' }, words('claim.offer'), ' ', h('a', { id: 'claim-file', href: '#register/claim' }, words('claim.title'))),
+    hasDid && !isClaim && h('p', { class: 'card aside' }, words('register.haveFile'), ' ', h('a', { href: '#welcome' }, words('welcome.signIn'))),
     // A recovery takes seven days, in which a browser may forget unsent boxes. A file outlasts that.
     (!hasDid || linked) && await hasPasskeys() ? withPasskey(here, fileForm, linked) : fileForm,
-    h('p', { class: 'part row' }, h('a', { href: '#welcome' }, words('app.back')),
+    h('p', { class: 'part row spread' }, h('a', { href: '#welcome' }, words('app.back')),
       !hasDid && h('a', { id: 'lost', href: '#register/lost' }, words('register.lost'))),
   ];
 }

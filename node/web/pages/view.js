@@ -63,7 +63,10 @@ export function troubleWords(error) {
   if (isMissingScript(error) || error.code === 'page_not_loaded') return words('app.notLoaded');
   const key = `trouble.${error.code}`;
   if (error.code && hasWords(key)) return words(key, error.facts);
-  return words('trouble.other', { detail: error.message, code: error.code ?? error.name });
+  if (typeof error.code === 'string') return words('trouble.other', { detail: error.message, code: error.code });
+  // Only developers can use the name and the text of an exception.
+  console.error(error);
+  return words('trouble.page');
 }
 
 /** Do what a button or form says, once at a time, and tell what went wrong. It waits for photos that are being read. */
@@ -141,6 +144,10 @@ export function rows(all, row) {
   addRows();
   return h('div', {}, list, more);
 }
+
+/** An item of a `.menu`, which leads to a page. */
+export const menuItem = (page, hint = null) =>
+  h('li', {}, h('a', { id: `to-${page}`, href: `#${page}` }, h('span', {}, words(`page.${page}`), hint && h('small', {}, hint))));
 
 export const lead = (text) => h('p', { class: 'lead' }, text);
 export const part = (title) => h('h2', { class: 'part' }, title);

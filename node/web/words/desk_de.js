@@ -62,6 +62,7 @@ export default {
   'desk.keep': 'Speichern',
   'family.add': 'Kind oder betreute Person hinzufügen',
   'family.find': 'Suchen Sie das Kind oder die betreute Person. Ein Telefon ist dafür nicht nötig.',
+  'family.onlyWithFile': 'Bis dahin können Sie nur ein Kind hinzufügen, das schon eine solche Akte hat.',
   'family.may': '{parent} kann dann die Einträge von {child} lesen, andere lesen lassen und Behandlungsteams wählen.',
   'family.until': 'Der Tag, an dem es endet',
   'family.untilHint': 'Bei einem Kind ist das der 18. Geburtstag. Ändern Sie ihn, wenn Ihr Recht etwas anderes sagt.',

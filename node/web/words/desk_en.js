@@ -62,6 +62,7 @@ export default {
   'desk.keep': 'Save',
   'family.add': 'Add a child or dependant',
   'family.find': 'Find the child or dependant. They need no phone.',
+  'family.onlyWithFile': 'Until then, you can add only a child who has such a file already.',
   'family.may': '{parent} can then read the records of {child}, let others read them, and choose care teams.',
   'family.until': 'The day on which it ends',
   'family.untilHint': 'For a child, this is the 18th birthday. Change it if your law says otherwise.',

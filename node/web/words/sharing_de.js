@@ -1,6 +1,6 @@
 // Sharing, and the topics that a patient keeps private.
 export default {
-  'ways.private': 'Themen wie psychische Gesundheit vor allen verbergen',
+  'ways.emergency': 'Den Grund ansehen, und was gelesen wurde',
   'ways.privateNow': 'Zurzeit privat: {topics}',
   'ways.care-team': 'Mehreren Personen gemeinsam Zugang geben',
   'ways.research': 'Entscheiden, ob Studien Ihre Daten nutzen dürfen',
@@ -35,6 +35,7 @@ export default {
   'private.noDiagnosis': 'Ein Eintrag unter einem Thema muss keine Diagnose sein. Auch Routinetests und Fragen zählen dazu.',
   'private.back': 'Alle Ihre Freigaben und Sperren',
   'private.noRecords': 'Keine Einträge gefunden',
+  'private.nothingFound': 'Zu keinem dieser Themen wurde ein Eintrag gefunden.',
   'private.on': 'Dieses Thema ist jetzt privat.',
   'private.onAlways': 'Dieses Thema ist jetzt privat, auch im Notfall.',
   'private.off': 'Dieses Thema ist nicht mehr privat. Ihre Freigaben gelten wieder dafür.',
@@ -52,6 +53,7 @@ export default {
   'private.allShut': 'Das verbirgt auch Einträge von {hospitals} zu anderen sensiblen Themen.',
   'private.previewElsewhere': 'Welche Einträge ein Thema erfasst, sehen Sie auf dieser Seite bei {hospital}.',
   'private.limits': 'Was Sie wissen sollten',
+  'private.moreLimits': 'Was das noch bedeutet',
   'private.limit.guessed': 'Krankenhäuser kennzeichnen Einträge nach Thema, oder ein Programm errät das Thema aus Wörtern und Codes. Es übersieht manche und kann keine Scans oder Bilder lesen. Prüfen Sie die Einträge unter jedem Thema. Befunde, die man Ihnen erst erklären will, sind erfasst, stehen aber nicht in der Liste.',
   'private.limit.ownSystem': 'Das gilt nur für CareTrace. Das Personal des Krankenhauses, das einen Eintrag geschrieben hat, etwa {hospital}, sieht ihn weiter im eigenen System.',
   'private.limit.others': 'Andere Krankenhäuser als {hospital} können solche Einträge dann weder hinzufügen noch kopieren. Das gilt auch für Krankenhäuser, die später beitreten.',

@@ -1,6 +1,6 @@
 // Sharing, and the topics that a patient keeps private.
 export default {
-  'ways.private': 'Hide topics such as mental health from everybody',
+  'ways.emergency': 'See their reason, and what they have read',
   'ways.privateNow': 'Private now: {topics}',
   'ways.care-team': 'Let a group of people in together',
   'ways.research': 'Decide whether studies may use your records',
@@ -35,6 +35,7 @@ export default {
   'private.noDiagnosis': 'A record under a topic need not be a diagnosis. Routine tests and questions count too.',
   'private.back': 'All your permissions and exclusions',
   'private.noRecords': 'No records found',
+  'private.nothingFound': 'No record was found under any of these topics.',
   'private.on': 'This topic is private now.',
   'private.onAlways': 'This topic is private now, also in an emergency.',
   'private.off': 'This topic is no longer private. Your permissions apply to it again.',
@@ -52,6 +53,7 @@ export default {
   'private.allShut': 'This also hides records of {hospitals} about other sensitive topics.',
   'private.previewElsewhere': 'To see which records a topic covers, open this page at {hospital}.',
   'private.limits': 'What you should know',
+  'private.moreLimits': 'What else this means',
   'private.limit.guessed': 'Hospitals label records by topic, or a program guesses the topic from their words and codes. It misses some, and cannot read scans or pictures. Check the records under each topic. Results that a clinician wants to explain first are covered, but not listed.',
   'private.limit.ownSystem': 'This applies only to CareTrace. Staff of the hospital that wrote a record, such as {hospital}, still see it in their own system.',
   'private.limit.others': 'Hospitals other than {hospital} can then neither add nor copy such records. This includes hospitals that join later.',

@@ -168,6 +168,13 @@ async def test_each_reason_against_a_registration_is_named(town: Town, tmp_path:
     assert (await town.register(), town.calls()) == ("registration.off", 0)
 
 
+async def test_the_desk_learns_from_a_parents_file_that_no_child_can_get_one(town: Town) -> None:
+    parent = {"patient": encode_did(await town.register())}
+    assert (await town.desk(FILES, params=parent))["no_new_files"] is None
+    town.north.registrar.is_on = False
+    assert (await town.desk(FILES, params=parent))["no_new_files"] == "registration.off"
+
+
 async def test_a_patient_whom_the_desk_has_typed_keeps_their_file_and_a_namesake_of_the_number_does_not_get_it(
     town: Town,
 ) -> None:

@@ -11,6 +11,7 @@ const { Names } = await load('pages/names.js');
 await loadWords('en');
 await loadMoreWords();
 await loadWordsOf('home');
+await loadWordsOf('sharing');
 
 const [PIA, BEN] = ['did:key:pia', 'did:key:ben'];
 const NORTH = { member: 'north', name: 'North Hospital' };
@@ -27,7 +28,7 @@ const PROVISION = {
 async function page(name, answers, more = {}) {
   globalThis.fetch = async (path) => {
     const [place, query] = path.split('?');
-    const found = { '/v1/patient-names/show': { patients: [], unanswered: [] }, '/v1/members': { members: [] }, ...answers }[place];
+    const found = { '/v1/patient-names/show': { patients: [], unanswered: [] }, '/v1/members': { members: [] }, '/v1/cases': { cases: [] }, ...answers }[place];
     const answer = typeof found === 'function' ? found(new URLSearchParams(query)) : found;
     return answer instanceof Response ? answer : new Response(JSON.stringify(answer));
   };
@@ -189,6 +190,33 @@ test('the first page names who has access, and what was added this week', async 
   assert.deepEqual(drawing.all('.chips li').map(({ textContent }) => textContent), ['Dr Ben Osei', 'Staff of South Hospital']);
   assert.match(drawing.textContent, /Added to your records: 2 laboratory results\./);
   assert.match((await home({})).wording, /No record was added.*You have let nobody read/);
+});
+
+test('the first page names everybody of a week, and nobody by a word of the program', async () => {
+  const staff = (name, day, more) => ({ count: 1, records: {}, newest: {
+    origin: 'ehr', member: 'north', patient: PIA, actor: name, actor_name: name, action: 'read', outcome: 'ok', time: `2026-05-0${day}T10:00:00Z`, ...more } });
+  const groups = [staff('operator', 9, { source: 'caretrace-offices', actor_role: 'desk' }), ...['Ada', 'Bo', 'Cy', 'Di', 'Ed'].map((name, i) => staff(name, 8 - i))];
+  const drawing = await home({ '/v1/looks/summary': { groups, complete: true, patients: [PIA], logs: [] } });
+  assert.deepEqual(drawing.all('.lookers strong').map(({ textContent }) => textContent), ['Somebody at North Hospital', 'Ada', 'Bo', 'Cy']);
+  assert.equal(drawing.all('.also')[0].wording, 'Also this week: Di and Ed.');
+});
+
+test('an exception is reported to developers, and its reader gets a sentence', async (context) => {
+  const { troubleWords } = await load('pages/view.js');
+  const { mock } = context.mock.method(console, 'error', () => {});
+  for (const error of [new TypeError('x is undefined'), new DOMException('x is undefined', 'NotFoundError')]) {
+    assert.match(troubleWords(error), /^This page has run into an error[^()]*$/);
+    assert.equal(mock.calls.at(-1).arguments[0], error);
+  }
+});
+
+test('Sharing names who can read because of an emergency, as long as it lasts', async () => {
+  const shown = async (hours, permits = true) => {
+    const cases = [{ ...LINE, practitioner: BEN, permits, until: new Date(Date.now() + hours * 3_600_000).toISOString() }];
+    return (await page('allowed', { ...nobody, ...own, '/v1/status': status, '/v1/cases': { cases } })).all('.open-emergency').map(({ wording }) => wording).join();
+  };
+  assert.match(await shown(1), /^Dr Ben Osei.*in an emergency, and can read until/);
+  assert.deepEqual([await shown(-1), await shown(1, false)], ['', '']);
 });
 
 test('a patient sees from which time on a new key can replace theirs, not only the day', async () => {
@@ -378,6 +406,22 @@ test('without a care team, those who know the records are offered for one', asyn
   const drawing = await teams({ '/v1/care-teams': { care_teams: [] } });
   assert.match(drawing.textContent, /You have no care team yet.*Dr Ben Osei/);
 });
+
+for (const name of ['care_team']) {
+  test(`${name}: a name that is only typed is searched, and nothing is signed without that person`, async () => {
+    const kim = 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDooWp';
+    const physicians = [{ did: kim, name: 'Dr Kim Lee', member: 'north' }];
+    const drawing = await page(name, {
+      ...own, '/v1/status': status, '/v1/accesses': { accesses: [LINE] }, '/v1/care-teams': { care_teams: [] },
+      '/v1/practitioners/find': { physicians }, [`/v1/people/${kim}`]: physicians[0],
+    });
+    const [form] = drawing.all('form');
+    form.elements.physician.value = 'Lee';
+    await form.happens('submit');
+    await form.all('.physicians button')[0].happens('click');
+    assert.deepEqual([form.all('[name=who]:checked').map(({ value }) => value), form.elements.physician.value], [[kim], '']);
+  });
+}
 
 test('a code of a new key names whose it is, or is refused', async () => {
   const { readHelpersCode } = await load('js/newcomer.js');

@@ -18,6 +18,12 @@ test('the team of a stay is one card, behind everybody who looked only once', ()
   assert.deepEqual(cardsOf([...stay(1), ...nora, logged('Later', at(9, 9))]), ['Later', 'Nora', 'A+B+C']);
 });
 
+test('somebody who keeps looking when nobody else does is not put into the team', () => {
+  const nights = [logged('Nora', at(1, 2, 14)), logged('Nora', at(2, 3, 2))];
+  assert.deepEqual(cardsOf([...stay(1), ...nights]), ['Nora', 'Nora', 'A+B+C']);
+  assert.deepEqual(cardsOf([...stay(1), ...nights, logged('Nora', at(2, 7))]), ['A+B+C+Nora']);
+});
+
 test('a day without a look ends a stay, and each hospital has its own', () => {
   assert.deepEqual(cardsOf([...stay(1), ...stay(4), ...stay(4, { member: 'south' })]), ['A+B+C', 'A+B+C', 'A+B+C']);
   assert.deepEqual(cardsOf([...stay(1), logged('A', at(4, 9))]), ['A', 'A+B+C']);

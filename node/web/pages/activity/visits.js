@@ -13,6 +13,7 @@ import { hasRead } from '../names.js';
 
 const HOUR_MS = 3_600_000;
 const TEAM_MIN = 3;
+const SAME_SHIFT_MS = 3 * HOUR_MS;
 /** @type {Record<string, string>} */
 const SENTENCES = {
   'list-records': 'listed', 'hold-record': 'copied', 'refused-often': 'often', 'declare-treatment': 'treats', 'end-treatment': 'treated',
@@ -104,6 +105,18 @@ function isRepeated(visits) {
 }
 
 /**
+ * Keep the people who have looked at least once within hours of another one. Somebody who always looks alone, such as a
+ * curious employee at night, must not be shown as a member of the team.
+ * @param {Visit[][]} people the visits of each
+ */
+function withColleagues(people) {
+  const looks = people.flat().flatMap(({ who, lines }) => lines.map(({ time }) => ({ who, ms: Date.parse(time) }))).sort((a, b) => a.ms - b.ms);
+  const accompanied = new Set(looks.slice(1).flatMap((look, i) =>
+    (look.who !== looks[i].who && look.ms - looks[i].ms <= SAME_SHIFT_MS ? [look.who, looks[i].who] : [])));
+  return people.filter(([{ who }]) => accompanied.has(who));
+}
+
+/**
  * Split the visits at one hospital wherever a whole day has none.
  * @param {Visit[]} visits the newest first
  */
@@ -115,13 +128,13 @@ function staysOf(visits) {
 
 /**
  * Put the team of each stay together, behind everybody else of its days. No hospital says who belongs to a team. It is
- * at least three people who each came back after an hour or more, on days without a gap.
+ * at least three people who each came back after an hour or more, and shared a shift, on days without a gap.
  * @param {Visit[]} visits the newest first
  * @returns {(Visit | Team)[]}
  */
 export function withTeams(visits) {
   const stays = groupsOf(visits.filter(isRoutine), ({ first }) => first.member).flatMap(staysOf);
-  const found = stays.map((stay) => groupsOf(stay, ({ who, came }) => `${who} ${came}`).filter(isRepeated))
+  const found = stays.map((stay) => withColleagues(groupsOf(stay, ({ who, came }) => `${who} ${came}`).filter(isRepeated)))
     .filter((people) => new Set(people.map(([{ who }]) => who)).size >= TEAM_MIN);
   const teams = found.map((people) => {
     const days = people.flat().map(({ dayMs }) => dayMs);

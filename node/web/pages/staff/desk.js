@@ -122,7 +122,7 @@ class Desk {
       await this.#refresh(visitor, stored);
       say(words('desk.saved'));
     }));
-    const addChild = () => this.#go(visitor, 'family.add', familySteps(here, person));
+    const addChild = () => this.#go(visitor, 'family.add', familySteps(here, visitor));
     const lost = doing(async () => this.#go(visitor, 'desk.lost',
       [lostSteps(), await codeImage(String(person.patient), words('desk.theirCode'))]));
     this.memory.elements.scanned.value = '';

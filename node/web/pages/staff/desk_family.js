@@ -19,18 +19,21 @@ const SCOPES = ['read', 'consent', 'care-team'];
 /**
  * Find or type the child, then confirm once.
  * @param {any} here
- * @param {Person} parent
+ * @param {import('./desk_people.js').Visitor} parent
  */
-export function familySteps(here, parent) {
+export function familySteps(here, { person: parent, file: parentsFile }) {
+  const obstacle = parentsFile?.no_new_files;
   const place = h('div', { class: 'stack', tabindex: '-1' });
   /** @param {import('./desk_people.js').Visitor} child */
   function choose({ person, file }) {
     if (file && !file.unclaimed) throw new Trouble('visitor.own_account', 'only the patient can delegate');
+    if (!file && obstacle) throw new Trouble(obstacle, 'the child needs a new file');
     put(place, html`<p><strong>${nameOf(person)}</strong><br><span class="soft">${factsOf(person)}</span></p>`,
       file?.second_member_needed ? needsSecond() : appointment(here, parent, person, place));
     place.focus();
   }
-  put(place, html`<p>${words('family.find')}</p>`, finder(here, 'find-child', choose));
+  put(place, obstacle ? html`<p class="card alarm" id="no-new-files">${words(`trouble.${obstacle}`)} ${words('family.onlyWithFile')}</p>`
+    : html`<p>${words('family.find')}</p>`, finder(here, 'find-child', choose));
   return place;
 }
 
