@@ -9,6 +9,8 @@ from setuptools import Distribution, Extension, setup
 ROOT = Path(__file__).resolve().parent
 # docs/cli.md has a section for each command, with its help text.
 SECTION = re.compile(r"^#+ `(caretrace[^`]*)`\n\n```text\n(.*?)\n```$", re.MULTILINE | re.DOTALL)
+# It explains the common options once, and a command's section only names them.
+COMMON_OPTIONS = re.compile(r"^## Common options\n.*?```text\n(.*?)```", re.MULTILINE | re.DOTALL)
 
 
 def compiled_part() -> Extension:
@@ -20,7 +22,13 @@ def compiled_part() -> Extension:
 
 def manual_pages() -> dict[str, str]:
     """Return a manual page for each command, by its file name."""
-    commands = SECTION.findall((ROOT / "docs" / "cli.md").read_text("utf-8"))
+    reference = (ROOT / "docs" / "cli.md").read_text("utf-8")
+    common = {line.split()[0]: line for line in COMMON_OPTIONS.findall(reference)[0].splitlines()}
+
+    def explained(names: re.Match[str]) -> str:
+        return "\n".join(common[name] for name in names[1].split())
+
+    commands = SECTION.findall(re.sub(r"(?m)^  Common: (.*)", explained, reference))
     return {f"{command.replace(' ', '-')}.1": manual_page(command, text) for command, text in commands}
 
 

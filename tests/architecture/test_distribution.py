@@ -56,6 +56,7 @@ def test_every_command_has_a_manual_page_that_shows_its_options(wheel: zipfile.Z
 
     assert {"caretrace.1", *(f"caretrace-{name}.1" for name in COMMANDS)} <= pages.keys()
     assert "\\-\\-patient PATIENT" in pages["caretrace-record-add.1"]
+    assert "Home folder of the node." in pages["caretrace-record-add.1"]
     assert not [name for name, text in pages.items() if any(line.startswith("'") for line in text.splitlines())]
 
 
