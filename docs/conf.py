@@ -1,10 +1,33 @@
 """Tells Sphinx how to make a site of the Markdown pages. ``scripts/site`` runs it at the top of the tree."""
 
-from sphinx.application import Sphinx
+import json
+import re
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+OPERATING = Path(__file__).with_name("operating.md").read_text("utf-8")
+"""Its table has the operators' pages in the order in which people need them."""
 
 CONTENTS = {
     "Tutorial": ["Start here <self>", "docs/tour", "docs/guide/README", "docs/glossary"],
-    "Guides": ["docs/guide/[a-z]*", "docs/library", "docs/operating", "docs/upgrading"],
+    "Guides for operators": [
+        "docs/operating/go-live",
+        "docs/operating",
+        "docs/upgrading",
+        "Practise backup and restore <docs/guide/operator>",
+        "Merge two hospitals <docs/guide/merger>",
+    ],
+    "Guides for integrators": ["Connect an EHR by FHIR <docs/guide/integrator>", "docs/filing", "docs/library"],
+    "Guides for users": [
+        "Patients <docs/guide/patient>",
+        "Clinicians <docs/guide/clinician>",
+        "Registration desk <docs/guide/desk>",
+        "Privacy officers <docs/guide/privacy-officer>",
+        "Auditors and regulators <docs/guide/auditor>",
+        "Researchers <docs/guide/researcher>",
+        "Manufacturers and pharmacies <docs/guide/products>",
+    ],
     "Reference": ["docs/cli", "docs/library-reference", "docs/http", "docs/spec/README", "docs/law", "CHANGELOG"],
     "Design": [
         "docs/architecture",
@@ -21,11 +44,21 @@ BELOW = {
     "docs/adr/README": ["[0-9]*", "template"],
     "docs/law": ["templates/*"],
     "docs/library": ["../examples/README"],
-    "docs/operating": ["operating/*"],
+    "docs/operating": re.findall(r"\((operating/(?!go-live)[\w-]+)\.md", OPERATING),
     "docs/spec/README": ["*"],
     "docs/spec/contracts": ["contracts/*"],
 }
 """The pages that the sidebar shows below a page."""
+
+KINDS = (
+    ("docs/(operating/(settings|metrics)|http|law|security|glossary)", "Reference", 0.75),
+    ("docs/(cli|library-reference|templates/.*)|CHANGELOG", "Reference", 0.55),
+    ("docs/spec/.*", "Specification", 0.5),
+    ("docs/(adr/.*|contributing)", "Design", 0.45),
+    ("docs/(architecture|reliability|performance|scaling)", "Design", 0.8),
+    (".*", "Guide", 1.0),
+)
+"""What the search calls a page, and how much a match in it counts. The first pattern that fits applies."""
 
 project = "CareTrace"
 root_doc = "README"
@@ -35,13 +68,21 @@ myst_enable_extensions = ["html_image"]
 myst_heading_anchors = 5
 highlight_language = "text"
 suppress_warnings = ["misc.highlighting_failure"]  # Some examples have gaps, or placeholders.
+templates_path = ["site"]
 html_theme = "furo"
+html_theme_options = {
+    f"{scheme}_css_variables": {f"color-brand-{use}": colour for use in ("primary", "content", "visited")}
+    for scheme, colour in (("light", "#0b5f69"), ("dark", "#7fd0d8"))
+}
 html_title = project
+html_favicon = "../node/web/icon.svg"
+html_static_path = ["site/site.css"]
+html_css_files = ["site.css"]
 html_show_copyright = html_copy_source = False
 autodoc_member_order = "bysource"
 
 
-def add_contents(_app: Sphinx, page: str, source: list[str]) -> None:
+def add_contents(_app: Any, page: str, source: list[str]) -> None:
     """Append a page's list of pages. It is not in the Markdown, where other readers would show it as code."""
     lists = CONTENTS if page == root_doc else {"": BELOW[page]} if page in BELOW else {}
     for caption, pages in lists.items():
@@ -49,6 +90,39 @@ def add_contents(_app: Sphinx, page: str, source: list[str]) -> None:
         source[0] += "\n".join(["", "```{toctree}", *options, *pages, "```", ""])
 
 
-def setup(app: Sphinx) -> None:
-    """Register the hook."""
+def passages(element: Any) -> Iterator[str]:
+    """Yield the paragraphs, rows of tables and examples of a section, without those of its subsections."""
+    for child in element.children:
+        if child.tagname == "row":
+            yield " · ".join(filter(None, (cell.astext() for cell in child.children)))
+        elif child.tagname in ("paragraph", "literal_block", "desc_signature"):
+            yield from child.astext().split("\n\n")
+        elif child.tagname not in ("section", "title", "comment", "raw"):
+            yield from passages(child)
+
+
+def sections(app: Any, page: str) -> Iterator[dict[str, Any]]:
+    """Yield each section of a page, as ``site/search.mjs`` takes it."""
+    kind, weight = next((kind, weight) for pattern, kind, weight in KINDS if re.fullmatch(pattern, page))
+    for section in app.env.get_doctree(page).findall(lambda node: node.tagname == "section"):
+        yield {
+            "address": f"{page}.html#{section['ids'][0]}",
+            "page": app.env.titles[page].astext(),
+            "heading": section[0].astext(),
+            "passages": [" ".join(text.split()) for text in passages(section)],
+            "kind": kind,
+            "weight": weight,
+        }
+
+
+def write_sections(app: Any, error: Exception | None) -> None:
+    """Write the text for the search. Sphinx's own index knows only whole pages, and not how often they have a word."""
+    if error is None:
+        found = [section for page in sorted(app.env.found_docs) for section in sections(app, page)]
+        Path(app.outdir, "sections.js").write_text(f"window.sections = {json.dumps(found)};\n")
+
+
+def setup(app: Any) -> None:
+    """Register the hooks."""
     app.connect("source-read", add_contents)
+    app.connect("build-finished", write_sections)

@@ -2,6 +2,7 @@
 
 import ast
 import re
+import runpy
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -47,6 +48,22 @@ def test_every_link_between_the_pages_leads_to_a_file_and_to_a_heading_in_it() -
                 broken.append(f"{shown(page)}: {link}")
 
     assert broken == []
+
+
+def test_the_contents_of_the_site_name_every_page_once() -> None:
+    site = runpy.run_path(str(ROOT / "docs" / "conf.py"))
+    entries = [(ROOT, entry) for part in site["CONTENTS"].values() for entry in part]
+    entries += [((ROOT / page).parent, entry) for page, below in site["BELOW"].items() for entry in below]
+    named = [
+        path.resolve()
+        for folder, entry in entries
+        for path in folder.glob(re.sub(r".*<|>", "", entry) + ".md")
+        if (entry, path.name) != ("*", "README.md")
+    ]
+
+    pages = [path for path in files(ROOT / "docs") if path.suffix == ".md"]
+
+    assert [shown(page) for page in pages if named.count(page) != 1] == []
 
 
 def test_every_section_that_a_message_or_comment_names_is_a_heading_of_its_page() -> None:
