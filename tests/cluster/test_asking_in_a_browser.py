@@ -26,7 +26,7 @@ def pages(network: RunningNetwork) -> dict[str, str]:
     return {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
 
 
-def test_a_physician_asks_and_reads_what_the_patient_allows(pages: dict[str, str]) -> None:
+def test_a_physician_asks_and_reads_what_the_patient_allows(network: RunningNetwork, pages: dict[str, str]) -> None:
     with browsing() as phone, browsing() as ward:
         phone.resize(*PHONE)
         ward.resize(*DESKTOP)
@@ -39,6 +39,7 @@ def test_a_physician_asks_and_reads_what_the_patient_allows(pages: dict[str, str
         ward.press("#ask button")
         ward.see("#not-let-in", "The patient can answer until")
 
+        network.settle()
         phone.open(pages["north"])
         phone.press("#try-patient")
         phone.see("#said", "You are signed in")

@@ -38,6 +38,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         hers.see(f"[data-delegate='{tim}']", "see my records and decide who may read them")
         check(hers, NOT_CLOSE)
 
+        network.settle()
         act_for_her(his)
         (consent,) = network.ask("consent", "list", "--patient", "olga", "--node", "north")["consents"]
         assert (consent["patient"], consent["delegate"]) == (olga, tim)
@@ -51,7 +52,9 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         hers.press("#choose-parties .main")
         hers.see("#parties", f"{tim[-6:]} and Person …{uma[-6:]}")
 
+        network.settle()
         name_a_new_key(his, olga, new_key)
+        network.settle()
         hers.press("nav a", "Home")
         hers.see("#new-key", "Somebody wants to replace your key")
         check(hers, NOT_CLOSE)

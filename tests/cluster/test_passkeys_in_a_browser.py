@@ -88,6 +88,7 @@ def test_a_patient_registers_with_a_passkey_and_locks_a_thief_out_at_the_second_
         assert passkeys(tablet, of_tablet) == 1
         check(tablet, UNKNOWN_KEY)
 
+        network.settle()
         phone.open(north)
         phone.press("#sign-in-again #touch")
         phone.see("#said.wrong", "was replaced")

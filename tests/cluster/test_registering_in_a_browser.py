@@ -59,7 +59,9 @@ def test_a_patient_registers_on_their_phone_and_signs_in_again_with_the_printed_
         with staff_pages(network, "north") as desk:
             register_at_the_desk(desk, tmp_path / "code.png", code, name)
         phone.see("#said", "has registered you")
-        phone.see(".none", "No reading by others through CareTrace")
+        phone.press("nav a", "Home")  # The page was loaded while the desk was still at work.
+        phone.see("#week h2", "1 person looked this week")
+        phone.see("[data-came=office]", "without opening your records")
         check(phone, NOT_KNOWN_YET)
 
         phone.press("nav a", "Account")

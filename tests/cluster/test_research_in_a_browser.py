@@ -58,6 +58,7 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
         assert joined(network) == {study}
 
         assert network.ask(*exporting)["records"] == 1
+        network.settle()
         phone.press("nav a", "Activity")
         phone.see("main", "got your records for a study")
         open_page(phone)

@@ -162,6 +162,7 @@ def test_desk_physician_nurse_and_officer_work_with_their_logins(
     pc.write("textarea", SAID)
     pc.press("#glass button")
     number = pc.see("#second .code")
+    network.settle()
     change_to(pc, "Ana Costa", north)
     agree(pc, number)
     ask_for_a_consent(pc, patient)
