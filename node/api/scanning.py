@@ -1,7 +1,7 @@
 """What the routes about products share: they read barcodes, judge packs, and turn refusals into HTTP errors."""
 
 from collections.abc import AsyncIterator, Awaitable
-from functools import partial
+from functools import cache, partial
 from itertools import takewhile
 from typing import Annotated, TypeVar
 
@@ -115,6 +115,7 @@ class Barcodes:
         if not known and has_one_case(text):
             readings = [*exact, *(guess.elements for guess in possible)]
             known = [found for elements in readings async for found in self._in_other_case(elements)]
+            known += [found async for found in self._lots_in_other_case(readings)]
         if known:
             if any(self._is_other_pack(each, known[0].elements) for each in exact):
                 raise _scan_problem(known[0].fault)
@@ -153,6 +154,15 @@ class Barcodes:
             if is_lot and shown.verdict not in _NO_SUCH_PACK:
                 named = {"21": serial} | ({} if lot is None else {"10": str(shown.lot)})
                 yield Guess(elements | named, "scan.letter_case")
+
+    async def _lots_in_other_case(self, readings: list[Elements]) -> AsyncIterator[Guess]:
+        """Yield the same for readings that have a lot and no serial number."""
+        lots_of = cache(self._trade.lot_stock.numbers)
+        for elements in readings:
+            if "10" in elements and "21" not in elements:
+                for lot in sorted(lots_of(elements["01"])):
+                    if lot.lower() == elements["10"].lower() and await self._is_known(elements | {"10": lot}):
+                        yield Guess(elements | {"10": lot}, "scan.letter_case")
 
     async def _may_hide_more(self, text: str, elements: Elements) -> bool:
         """Tell whether a serial number at the end may be another pack's, and its lot, without their separator."""

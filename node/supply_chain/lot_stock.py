@@ -65,6 +65,12 @@ class LotStock:
         entries = ((series, SERIES.get(state, series)) for series in self._serials.series(gtin))
         return {series: entry for series, entry in entries if entry is not None and entry.lot == name}
 
+    def numbers(self, gtin: str) -> set[str]:
+        """Return the numbers of a product's lots whose lists this node has."""
+        state = self._context.state
+        lots = {entry.lot for series in self._serials.series(gtin) if (entry := SERIES.get(state, series))}
+        return {found.lot for lot in lots if (found := LOTS.get(state, lot))}
+
     def has_serials(self, gtin: str, lot: str) -> bool:
         """Tell whether the packs of a lot have serial numbers.
 

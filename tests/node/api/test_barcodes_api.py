@@ -38,6 +38,7 @@ def asked(traders: Traders, folder: Path, work: Callable[[Client], Awaitable[Non
             ("B-18", ["0043", "AB1210A-17"]),
             ("b-18", ["0044"]),
             ("b-20", ["aB-yz", "YZ9"]),
+            ("Sx-10", ["0045"]),
         ):
             await traders.settled(desk.commission(GTIN, lot, EXPIRY_S, serials))
         async with operating(services_of(traders.nodes["south"], traders.chain), folder / "s") as client:
@@ -85,6 +86,8 @@ def test_a_pack_is_read_however_its_scan_arrives(traders: Traders, tmp_path: Pat
         ("010061414112345221XZ-710Aß17", lower | {"serial": "XY/7"}, KEYBOARD),
         (f"01{GTIN}1728063010B-2021AB-YZ", mixed, LETTER_CASE),
         (f"01{GTIN}1728063010b-20{GS}21ab-yz", mixed, LETTER_CASE),
+        (f"01{GTIN}1728063010sx-10", {"serial": None, "lot": "Sx-10"}, LETTER_CASE),
+        (f"01{GTIN}10SX-1017280630", {"serial": None, "lot": "Sx-10"}, LETTER_CASE),
         (f"HTTPS://ID.GS1.ORG/01/{GTIN}/10/B-20/21/AB-YZ?17=280630", mixed, LETTER_CASE),
         (f"01{GTIN}1728063010b-20{GS}21aB-zy", mixed, KEYBOARD),  # the digits and signs come from the keypad
         (f"01{GTIN}21XZ/7{GS}1728063010A-17", {"serial": "XY/7"}, KEYBOARD),

@@ -37,7 +37,8 @@ test('a second scan gives out a pack with a serial number, unless it comes at on
 test('each scan of a lot is one more pack, which is undone by itself, also after a reload', async () => {
   const { till, changes } = counter();
   await till.scanned({ text: 'did:key:pia', sure: true });
-  for (const isByCamera of [false, false, false, true]) await till.scanned(SCREW, isByCamera);
+  for (const nowMs of [0, 2000, 4000]) await till.scanned(SCREW, false, nowMs);
+  await till.scanned(SCREW, true, 6000);
   till.putBack([till.rows[0]]);
   assert.deepEqual([changes, till.rows.filter(isWaiting).length], [[], 2]);
   await till.giveAll();
@@ -59,4 +60,12 @@ test('a pack without a serial number is not sent again if the node may have book
     assert.equal(changes.length, tries, code);
     assert.notEqual(till.display.colour, 'green');
   }
+});
+
+test('a lot that the scanner reads twice at once counts once and says so, but each press of the button counts', async () => {
+  const { till } = counter();
+  await Promise.all([till.scanned(SCREW, false, 0), till.scanned(SCREW, false, 300)]);
+  assert.deepEqual([till.rows.length, till.display.sentence], [1, 'counter.countedOnce']);
+  await Promise.all([till.oneMore(till.rows[0]), till.oneMore(till.rows[0])]);
+  assert.equal(till.rows.filter(isWaiting).length, 3);
 });

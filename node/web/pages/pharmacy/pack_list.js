@@ -58,12 +58,15 @@ function line(here, till, row) {
  * @param {Till} till
  */
 export function nextStep(here, till) {
-  const [count, { row }] = [till.rows.filter(isReady).length, till.display];
+  const [count, { row, colour }] = [till.rows.filter(isReady).length, till.display];
   const isCounted = row && isWaiting(row) && !row.found.serial;
+  // Below a warning, the button must not seem to mean that pack.
+  const isWarned = ['red', 'amber'].includes(colour) && !(row && isReady(row));
   return html`
     <div class="row">
-      ${count ? html`<button id="give-all" class="main" @click=${() => till.giveAll()}>${words('counter.giveAll', { count })}</button>` : omitted}
-      ${isCounted ? button('more', () => till.scanned(row.code)) : omitted}
+      ${count ? html`<button id="give-all" class=${isWarned ? '' : 'main'} @click=${() => till.giveAll()}>${
+    words(isWarned ? 'counter.giveOthers' : 'counter.giveAll', { count })}</button>` : omitted}
+      ${isCounted ? button('more', () => till.oneMore(row)) : omitted}
       ${till.patient ? html`
         <p id="recipient" class="row">
           <strong>${words('counter.for', { who: here.names.patient(till.patient) })}</strong>

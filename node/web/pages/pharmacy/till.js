@@ -92,8 +92,21 @@ export class Till {
    * @param {Code} code
    */
   scanned(code, isByCamera = false, nowMs = performance.now()) {
+    return this.#inTurn(() => this.#scan(code, isByCamera, nowMs));
+  }
+
+  /**
+   * Count one more pack of a lot without serial numbers.
+   * @param {Row} row
+   */
+  oneMore({ code }) {
+    return this.#inTurn(() => this.#check({ code }));
+  }
+
+  /** @param {() => Promise<void>} scan */
+  #inTurn(scan) {
     this.#unanswered += 1;
-    this.#scans = this.#scans.then(() => this.#scan(code, isByCamera, nowMs))
+    this.#scans = this.#scans.then(scan)
       .catch((error) => this.tell({ colour: 'amber', error })).finally(() => { this.#unanswered -= 1; });
     return this.#scans;
   }
@@ -186,17 +199,27 @@ export class Till {
       return;
     }
     const same = this.rows.filter((row) => row.code.text === code.text);
-    // Without a serial number, the same code is the next pack.
+    const isRepeat = (/** @type {Row} */ { scannedMs = -Infinity }) => nowMs - scannedMs <= AGAIN_MS;
     const before = same.find((row) => row.found.serial && (row.isBusy || (isReady(row) && !isByCamera)));
     if (before) {
-      if (!before.isBusy && nowMs - (before.scannedMs ?? 0) > AGAIN_MS) this.give([before]);
+      if (!before.isBusy && !isRepeat(before)) this.give([before]);
       return;
     }
+    // Without a serial number, the same code is the next pack, unless it comes at once.
+    const repeated = !isByCamera && same.find((row) => isOnlyLot(row) && isReady(row) && isRepeat(row));
+    if (repeated) this.#tellOf(repeated, { sentence: 'counter.countedOnce' });
+    else await this.#check({ code, scannedMs: nowMs }, isByCamera ? same : []);
+  }
+
+  /**
+   * @param {{ code: Code, scannedMs?: number }} scan
+   * @param {Row[]} seen the rows that may stand for this very pack
+   */
+  async #check(scan, seen = []) {
     // The colour of the previous pack must not be taken for this one's.
     this.tell({ colour: '', sentence: 'counter.checking' });
-    const found = await this.#link.ask(code);
-    const row = { code, found, isInHand: true, scannedMs: nowMs };
-    if (found.gtin) this.#add(row, isByCamera ? same.find(isWaiting) : undefined);
+    const row = { ...scan, found: await this.#link.ask(scan.code), isInHand: true };
+    if (row.found.gtin) this.#add(row, seen.find(isWaiting));
     this.#tellOf(row);
   }
 
