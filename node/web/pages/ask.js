@@ -19,12 +19,13 @@ export async function show(here) {
   });
   return [
     h('h1', {}, words('page.ask')), h('p', { id: 'whose' }, here.names.patient(patient)), lead(words('ask.lead')),
-    h('form', { class: 'stack', id: 'ask', onsubmit: ask },
-      h('fieldset', {}, h('legend', {}, words('letIn.what')), whatChoices(USUAL)),
-      h('fieldset', { class: 'part' }, h('legend', {}, words('letIn.howLong')),
+    h('form', { class: 'side-by-side', id: 'ask', onsubmit: ask },
+      h('fieldset', {}, h('legend', {}, words('letIn.what')), whatChoices(USUAL, '', words('ask.allRecords'))),
+      h('fieldset', {}, h('legend', {}, words('letIn.howLong')),
         SPANS.map(([key, days], i) => choice('days', days, words(key), null, i === 0))),
-      h('label', { class: 'field part' }, words('ask.words'), h('span', { class: 'soft' }, words('glass.wordsHint')),
-        h('textarea', { name: 'words', required: true, maxlength: 500 })),
-      h('button', { class: 'main wide' }, words('ask.sign'))),
+      h('div', { class: 'stack' },
+        h('label', { class: 'field' }, words('ask.words'), h('span', { class: 'soft' }, words('glass.wordsHint')),
+          h('textarea', { name: 'words', required: true, maxlength: 500 })),
+        h('button', { class: 'main wide' }, words('ask.sign')))),
   ];
 }

@@ -35,12 +35,13 @@ export function show(here) {
   return [
     h('h1', {}, words('page.glass')), whose, lead(words('glass.lead')),
     h('ul', { class: 'card alarm tight dots' }, facts.map((key) => h('li', {}, words(key)))),
-    h('form', { class: 'stack part', id: 'glass', onsubmit: open },
+    h('form', { class: 'side-by-side part', id: 'glass', onsubmit: open },
       h('fieldset', {}, h('legend', {}, words('glass.reason')),
         REASONS.map((code, i) => choice('reason', code, words(`glass.${code}`), null, i === 0))),
-      h('label', { class: 'field' }, words('glass.words'), h('span', { class: 'soft' }, words('glass.wordsHint')),
-        h('textarea', { name: 'words', required: true, maxlength: 500 })),
-      second, h('button', { class: 'grave wide' }, words('glass.sign'))),
+      h('div', { class: 'stack' },
+        h('label', { class: 'field' }, words('glass.words'), h('span', { class: 'soft' }, words('glass.wordsHint')),
+          h('textarea', { name: 'words', required: true, maxlength: 500 })),
+        second, h('button', { class: 'grave wide' }, words('glass.sign')))),
   ];
 }
 
@@ -54,5 +55,5 @@ async function secondCard({ me, names }, why, { facts, proof }) {
     h('p', {}, words(`glass.why.${why}`, { hospital: names.hospital(String(facts[why])) })),
     h('p', {}, words('glass.call', { hospitals: names.hospitals(others) })),
     h('p', { class: 'code' }, number.match(/.{4}/g).join(' ')),
-    h('p', {}, words('glass.again', { number })), h('p', {}, words('glass.nobody')));
+    h('p', {}, words('glass.again')), h('p', {}, words('glass.nobody')));
 }

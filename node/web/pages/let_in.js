@@ -16,10 +16,10 @@ const isTeam = (who) => who.length === 54 && who.startsWith(`${LETTERS.team}-`);
 export const SPANS = [['letIn.week', 7], ['letIn.month', 30], ['letIn.quarter', 90], ['letIn.year', 365]];
 
 const LABORATORY = 'laboratory';
-export const whatChoices = (chosen, offered = '') => [
+export const whatChoices = (chosen, offered = '', all = words('letIn.all')) => [
   choice('what', USUAL.join(' '), words('letIn.usual'), words('letIn.usualHint'), chosen === USUAL),
   offered !== LABORATORY && choice('what', LABORATORY, words('letIn.only', { what: namedKinds([LABORATORY]) })),
-  choice('what', '', words('letIn.all'), words('letIn.allHint')),
+  choice('what', '', all, words('letIn.allHint')),
 ];
 
 /** The practitioner whose code somebody gave. */

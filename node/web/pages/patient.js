@@ -12,7 +12,7 @@ import { gapWarning } from './gaps.js';
 import { naming } from './naming.js';
 import { RecordFile } from './record_list.js';
 import { searchForm } from './search.js';
-import { doing, h, icon, lead, nothing, part, present } from './view.js';
+import { doing, h, icon, lead, nothing, present } from './view.js';
 
 const SHOWN = 50;
 /** Patients whose emergency was opened a moment ago. Their chart opens without another tap. */
@@ -25,13 +25,14 @@ async function choosing(here) {
   const find = doing((form) => here.go('patient', didIn(form.elements.code)));
   const test = doing(async () => here.go('patient', (await testPerson(network, 'patient')).did));
   return [
-    h('h1', {}, words('page.patient')), lead(words('patient.lead')), searchForm(here),
-    h('form', { class: 'card stack part', id: 'find', onsubmit: find },
-      codeField('code', words('patient.code')),
-      h('div', { class: 'row' }, h('button', {}, words('patient.show')),
-        isTestNetwork(network)
-          && h('button', { type: 'button', id: 'test-patient', onclick: test }, words('patient.test')))),
-    part(words('patient.mine')), await myPatients(me, names),
+    h('h1', {}, words('page.patient')), lead(words('patient.lead')),
+    h('div', { id: 'finding' }, searchForm(here),
+      h('section', { class: 'stack', id: 'my-patients' }, h('h2', {}, words('patient.mine')), await myPatients(me, names)),
+      h('form', { class: 'card stack', id: 'find', onsubmit: find },
+        codeField('code', words('patient.code')),
+        h('div', { class: 'row' }, h('button', {}, words('patient.show')),
+          isTestNetwork(network)
+            && h('button', { type: 'button', id: 'test-patient', onclick: test }, words('patient.test'))))),
     here.offers('confirm-key') && h('p', { class: 'part' }, h('a', { id: 'lost-key', href: '#confirm-key' }, words('page.confirm-key'))),
   ];
 }

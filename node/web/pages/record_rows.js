@@ -1,7 +1,7 @@
 // What a row of a list says about an entry. It takes its words from the summary's sections, so the two agree.
 import { readable } from '../js/fhir.js';
 import { words } from '../words/words.js';
-import { allergyFacts } from './summary/allergies.js';
+import { allergyFacts, contradictedAmong } from './summary/allergies.js';
 import { dosageOf } from './summary/dosage.js';
 import { codes, isWithdrawn, list, named, notesOf, statusWords, string, unique, unknownWords } from './summary/entries.js';
 import { medicineFacts, MEDICINES, medicineName } from './summary/medicines.js';
@@ -74,5 +74,8 @@ function rowOf(entry, find, now) {
  * @param {Finder} find
  * @param {string} now
  */
-export const rowsOf = (entries, find, now) =>
-  entries.flatMap((entry) => [entry, ...isWithdrawn(entry) ? [] : containedResults(entry)]).map((entry) => rowOf(entry, find, now));
+export function rowsOf(entries, find, now) {
+  const contradicted = contradictedAmong(entries);
+  return entries.flatMap((entry) => [entry, ...isWithdrawn(entry) ? [] : containedResults(entry)])
+    .map((entry) => ({ ...rowOf(entry, find, now), ...contradicted.includes(entry) ? { flag: words('chart.contradicted') } : {} }));
+}

@@ -216,7 +216,7 @@ test('an age is exact on both sides of a birthday, and is not guessed from a yea
   assert.deepEqual(ages, ['71 years', '70 years', '23 months', '1 day', '60 days', '', '', '']);
 });
 
-const plotOf = (page, title) => page.summary.all('.entries > li').find((each) => each.all('.record')[0].textContent === title).all('.sparkline')[0];
+const plotOf = (page, title) => page.summary.all('.entries > li').find((each) => each.all('.record')[0].textContent === `${title}:`).all('.sparkline')[0];
 const placesOf = (plot) => {
   const [top, height] = ['y', 'height'].map((name) => Number(plot.all('rect')[0].getAttribute(name)));
   return plot.all('circle').map((dot) => Number(dot.getAttribute('cy'))).map((y) => (y < top ? 'above' : y > top + height ? 'below' : 'within'));
@@ -277,4 +277,40 @@ test('a patient gets one column with plain names, plots, and the blood group amo
   assert.deepEqual(placesOf(plotOf(page, 'Clotting cells (Platelets)')), ['below']);
   assert.match(page.line('Blood group (ABO'), /O Rh negative/);
   assert.match(page.line('Penicillin') + page.line('MRSA'), /Anaphylaxis.*isolate/);
+});
+
+const range = (low, high, more) => ({ low: { value: low }, high: { value: high }, ...more });
+const typed = (code) => ({ type: { coding: [{ code }] } });
+
+test('a result is compared with a therapeutic range, and with several ranges if they agree', async () => {
+  for (const [referenceRange, ...texts] of [
+    [[range(1, 2, typed('therapeutic'))], 'high', '1–2 (therapeutic)'],
+    [[range(1, 2, { type: { text: 'Normal range' } })], 'high'],
+    [[range(6, 9, { appliesTo: [{ text: 'men' }] }), range(7, 9, { appliesTo: [{ text: 'women' }] })], 'low', '6–9 men or 7–9 women'],
+    [[range(4, 9), range(7, 9)], 'not compared with its range'],
+    [[range(4, 9, typed('toxic'))], 'not compared with its range', '4–9 (toxic)'],
+    [[{ low: { value: 4, code: 'mg/dL' }, high: { value: 9, code: 'mg/dL' } }], 'not compared with its range', '4–9 mg/dL'],
+  ]) bothSay(await pageOf([result({ referenceRange })]), 'Urea', ...texts);
+});
+
+test('a result that nobody has judged does not look usual', async () => {
+  const { summary } = await pageOf([result({ interpretation: [{ coding: [] }] })]);
+  assert.doesNotMatch(summary.textContent, /in the usual range/);
+  assert.ok(otto.summary.all('.stressed').some(({ textContent }) => textContent.includes('no usual range given')));
+});
+
+test('a result names a newer one in another unit, and the time of an earlier one of its day', () => {
+  assert.match(otto.summary.textContent, /150 µmol\/L · high · [^·]+ · usual 60–110 · newer: 3\.4 mg\/dL/);
+  assert.match(otto.line('Troponin'), /up from <0\.004 \(24 Dec 2026, \d+:\d\d\)/);
+});
+
+test('an allergy names each substance of its reactions, and what happened', async () => {
+  const reaction = [{ substance: { text: 'Amoxicillin' }, description: 'collapsed' }, { substance: { text: 'Cefuroxime' } }];
+  for (const [code, title] of [[{ text: 'Antibiotics' }, 'Antibiotics (Amoxicillin, Cefuroxime)'], [undefined, 'Amoxicillin, Cefuroxime']]) {
+    bothSay(await pageOf([{ resourceType: 'AllergyIntolerance', code, reaction }]), title, 'collapsed');
+  }
+});
+
+test('the list says that "no known allergy" is contradicted', () => {
+  assert.match(otto.row('No known allergy'), /other records name allergies/);
 });

@@ -36,7 +36,7 @@ export function details({ me, names }, patient) {
     if (!known) return;
     const { birth_date: born, sex, number, member } = known;
     render([
-      ageWords(born ?? '', new Date(nowS() * 1000)), words(sex ? `banner.sex.${sex}` : 'banner.noSex'),
+      ageWords(born ?? '', new Date(nowS() * 1000)), sex && words(`banner.sex.${sex}`),
       number && words('banner.number', { hospital: names.hospital(member), number: number.split('|').at(-1) }),
     ].filter(Boolean).join(' · '), place);
   }
@@ -49,7 +49,7 @@ export function details({ me, names }, patient) {
  * @param {Line} line
  */
 const tagOf = (contents, line, notes = line.notes) => html`<li class="tag" data-mark=${line.mark || omitted}>${markOf(line.mark)}<strong>${
-  opener(line.title, () => openLine(contents, line))}</strong>${line.value && `: ${line.value}`}${notesOf(line, notes)}</li>`;
+  opener(line.value ? `${line.title}:` : line.title, () => openLine(contents, line))}</strong>${line.value && ` ${line.value}`}${notesOf(line, notes)}</li>`;
 
 /**
  * @param {string} id

@@ -15,6 +15,8 @@ const CATEGORY_OF = { allergies: 'allergy', medicines: 'medication', problems: '
 /** @type {Record<string, string>} */
 const MARKS = { danger: 'chart.danger', abnormal: 'chart.abnormal', check: 'chart.check' };
 const CLAUSE_MAX = 24;
+// No line begins with it.
+const DOT = html`<span class="dot"> ·</span> `;
 // In these sections a line says itself if its date matters.
 const UNDATED = ['alerts', 'allergies', 'medicines', 'problems'];
 // LOINC's codes of the tests that patients know by another name.
@@ -32,7 +34,7 @@ function plainName({ codes = [] }) {
 }
 
 /**
- * @param {string} title
+ * @param {unknown} title
  * @param {() => void} open
  */
 export const opener = (title, open) => html`<button class="record" aria-haspopup="dialog" @click=${open}>${title}</button>`;
@@ -63,17 +65,23 @@ export const markOf = (mark, isPlain = false) =>
   (mark ? html`<span class="mark">${words(isPlain && mark === 'danger' ? 'plain.danger' : MARKS[mark])}</span> ` : omitted);
 
 /**
+ * A short text is never split, so that "2 × a day" cannot lose its number, nor a date its month.
+ * @param {string} text
+ */
+const unbroken = (text) => (text.trim() && text.length <= CLAUSE_MAX ? html`<span class="whole">${text}</span>` : text);
+
+/**
  * @param {Line} line
  * @param {string[]} notes
  */
-export const notesOf = ({ stressed }, notes) => notes.map((note) => html`<span class=${stressed.includes(note) ? 'stressed' : 'note'}> · ${note}</span>`);
+export const notesOf = ({ stressed }, notes) => notes.map((note) => html`<span class=${stressed.includes(note) ? 'stressed' : 'note'}>${DOT}${unbroken(note)}</span>`);
 
 /**
- * A short clause is never split, so that "2 × a day" cannot lose its number. Each step of a dosage begins a line.
+ * Each step of a dosage begins a line.
  * @param {string} text
  */
-const clausesOf = (text) => text.split(/(?<=;) /).map((step, place) => html`${place ? html` <br>` : omitted}${step.split(/(?<=,)( )/).map((clause) =>
-  (clause.trim() && clause.length <= CLAUSE_MAX ? html`<span class="whole">${clause}</span>` : clause))}`);
+const clausesOf = (text) => text.split(/(?<=;) /).map((step, place) => html`${place ? html` <br>` : omitted}${
+  step.split(/((?<=,) (?!\d{4}\b)|(?<=\d{4}) )/).map(unbroken)}`);
 
 /**
  * The title and the value, then what must not be missed, and then the other notes with date and hospital.
@@ -91,9 +99,10 @@ function textOf(contents, line, isDated) {
   const soft = [line.moment && date, ...notes.filter((note) => !stressed.includes(note)), !line.moment && date, source].filter(Boolean);
   const isFolded = (/** @type {string} */ text) => folded.includes(text) || (text === date && !isDated);
   const softly = [...soft.filter((text) => !isFolded(text)), ...soft.filter(isFolded)]
-    .map((text, place) => html`<span class=${isFolded(text) ? 'folded' : ''}><span class=${place ? '' : 'joint'}> · </span>${text}</span>`);
-  return html`<strong>${opener(plain ? `${plain} (${title})` : title, () => openLine(contents, line))}</strong>${
-    value ? html`<span class="colon">:</span> <span class="amount">${clausesOf(value)}</span>` : omitted}${
+    .map((text, place) => html`<span class=${isFolded(text) ? 'folded' : ''}><span class=${place ? '' : 'joint'}>${DOT}</span>${unbroken(text)}</span>`);
+  const name = html`${plain ? `${plain} (${title})` : title}${value ? html`<span class="colon">:</span>` : omitted}`;
+  return html`<strong>${opener(name, () => openLine(contents, line))}</strong>${
+    value ? html` <span class="amount">${clausesOf(value)}</span>` : omitted}${
     notesOf(line, notes.filter((note) => stressed.includes(note)))}<span class="note about">${softly}</span>`;
 }
 

@@ -1,6 +1,6 @@
 // Allergies and intolerances: the highest risk first, past ones last.
 import { words } from '../../words/words.js';
-import { alike, dayAndHospital, hasCode, isRefuted, keysOf, line, list, named, notesOf, Section, unique } from './entries.js';
+import { alike, dayAndHospital, hasCode, isRefuted, isWithdrawn, keysOf, line, list, named, notesOf, Section, string, unique } from './entries.js';
 
 const NONE_KNOWN = ['716186003', '409137002', '428607008', '429625007', '1003774007', 'no-known-allergies',
   'no-known-medication-allergies', 'no-known-environmental-allergies', 'no-known-food-allergies'];
@@ -11,29 +11,37 @@ const allergen = (name) => name.toLowerCase().replace(/^(allergy|intolerance|hyp
   .replace(/^allergie gegen /, '').replace(/[ -]?(allergy|allergie|intolerance|hypersensitivity)$/, '').replace(/s$/, '');
 const endOf = ({ resource }) => ['resolved', 'inactive'].find((code) => hasCode(resource.clinicalStatus, code));
 const nameOf = ({ resource }) => named(resource.code);
+const saysNone = ({ resource }) => hasCode(resource.code, ...NONE_KNOWN);
 
 export function allergies(entries) {
   const section = new Section('allergies');
   const all = section.without('chart.left.notAsked', section.valid(entries), ({ resource }) => hasCode(resource.code, ...NOT_ASKED));
-  const saysNone = ({ resource }) => hasCode(resource.code, ...NONE_KNOWN);
   for (const same of alike(all.filter((each) => !saysNone(each)), (each) => keysOf(each.resource.code, allergen(nameOf(each))))) {
     if (same.every(isRefuted)) section.leave('chart.left.refuted', same, nameOf(same[0]));
     else section.lines.push(allergyLine(same));
   }
-  const isContradicted = section.lines.some(({ rank }) => rank < PAST_RANK);
-  const none = section.without('chart.left.noAllergy', all.filter(saysNone), (each) => isContradicted || isRefuted(each) || endOf(each));
+  const contradicted = contradictedAmong(all);
+  const none = section.without('chart.left.noAllergy', all.filter(saysNone), (each) => contradicted.includes(each) || isRefuted(each) || endOf(each));
   for (const same of alike(none, (each) => [nameOf(each)])) section.lines.push(line(same, { title: nameOf(same[0]) }));
   return section.done();
+}
+
+/** The entries that say "no known allergy" although another one names a current allergy. */
+export function contradictedAmong(entries) {
+  const valid = entries.filter((each) => each.type === 'AllergyIntolerance' && !isWithdrawn(each) && !isRefuted(each) && !endOf(each));
+  return valid.some((each) => !saysNone(each) && !hasCode(each.resource.code, ...NOT_ASKED)) ? valid.filter(saysNone) : [];
 }
 
 /** What some resources say about one allergy. */
 export function allergyFacts(said) {
   const reactions = said.flatMap(({ reaction }) => list(reaction)).filter(Boolean);
-  const signs = reactions.flatMap(({ manifestation, severity }) =>
-    list(manifestation).map((each) => (severity === 'severe' ? words('chart.severe', { sign: named(each) }) : named(each))));
+  const signs = reactions.flatMap(({ manifestation, severity, description }) =>
+    [...list(manifestation).map((each) => (severity === 'severe' ? words('chart.severe', { sign: named(each) }) : named(each))), string(description)]);
+  // Some systems name the substances only in the reactions, and have a class such as "Antibiotics" as the code, or none.
+  const own = named(said[0].code);
+  const substances = unique(reactions.map(({ substance }) => named(substance))).filter((each) => allergen(each) !== allergen(own)).join(', ');
   return {
-    // Some systems name the substance only in the reaction.
-    title: named(said[0].code) || reactions.map(({ substance }) => named(substance)).find(Boolean) || words('chart.unnamedAllergy'),
+    title: (own && substances ? `${own} (${substances})` : own || substances) || words('chart.unnamedAllergy'),
     signs: unique(signs).join(', '),
     isHigh: said.some(({ criticality }) => criticality === 'high') || reactions.some(({ severity }) => severity === 'severe'),
   };

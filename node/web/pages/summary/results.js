@@ -5,6 +5,7 @@ import {
 } from './entries.js';
 import { unknownModifiers } from './modifiers.js';
 import { seriesOf } from './series.js';
+import { momentWords } from './timing.js';
 import { judge, measured, saysCritical } from './values.js';
 
 const [SYSTOLIC, DIASTOLIC] = ['8480-6', '8462-4'];
@@ -77,16 +78,18 @@ function trendOf([newest, ...earlier]) {
   const before = earlier.find(({ when, value }) => instant(when) < instant(newest.when) && value.number !== undefined);
   if (!before || newest.value.number === undefined) return '';
   const change = newest.value.number - before.value.number;
+  const when = day(before.when) === day(newest.when) ? momentWords(before.when) : dayWords(before.when);
   // "<5" is not more than 3.
   const [from, to] = [before, newest].map(({ value }) => ({ '<': -1, '>': 1 })[value.comparator[0]] ?? 0);
-  if ((to && to * change <= 0) || (from && from * change >= 0)) return words('chart.before', { others: `${before.value.text} (${dayWords(before.when)})` });
+  if ((to && to * change <= 0) || (from && from * change >= 0)) return words('chart.before', { others: `${before.value.text} (${when})` });
   const key = Math.abs(change) <= Math.abs(before.value.number) * 0.02 ? 'chart.unchanged' : change > 0 ? 'chart.up' : 'chart.down';
-  return words(key, { value: before.value.text, day: dayWords(before.when) });
+  return words(key, { value: before.value.text, day: when });
 }
 
 const statusNote = ({ status }) => status && status !== 'final' && statusWords(string(status));
 
-function resultLine(same) {
+/** `newest` is the newest result of this name, in any unit. */
+function resultLine(same, newest) {
   const [{ title, value, range, when, pressure, isCritical, isJudged, isUncompared, wholeFlag, codes: known, resource, parts = [same[0]] }] = same;
   const flag = same[0].flag || (wholeFlag && (pressure ? wholeFlag : words('chart.asWhole', { flag: wholeFlag })));
   const place = isJudged ? -1 : KEY_TESTS.findIndex((code) => known.includes(code));
@@ -98,14 +101,16 @@ function resultLine(same) {
   const other = isLasting && same.find((each) => each.value.text !== value.text);
   const doubt = other && words('chart.before', { others: `${other.value.text} (${dayWords(other.when)}, ${other.hospital})` });
   const trend = trendOf(same);
+  const noRange = place >= 0 && !range && words('chart.noRange');
+  const newer = instant(newest.when) > instant(when) && words('chart.newer', { value: `${newest.value.text} ${newest.value.unit}`.trim() });
   const shown = line(same.flatMap((each) => each.parts ?? [each]), {
     rank: isCritical ? 0 : flag || isFinding ? 1 : 2 + place / 100,
     title,
     value: `${value.text} ${value.unit}`.trim(),
     when: day(when),
     mark: isCritical ? 'danger' : flag ? 'abnormal' : isUncompared || isFinding || doubt ? 'check' : '',
-    notes: [flag, range && words('chart.usual', { range }), trend, ...remarks, doubt, place >= 0 && !range && words('chart.noRange')],
-    stressed: [flag, ...remarks, doubt],
+    notes: [flag, range && words('chart.usual', { range }), trend, ...remarks, doubt, noRange, newer],
+    stressed: [flag, ...remarks, doubt, noRange],
     moment: when,
     codes: pressure ? [SYSTOLIC] : known,
     isBloodGroup: isLasting,
@@ -144,7 +149,8 @@ export function results(observations, reports) {
   const quiet = [];
   for (const same of alike(items, (item) => [`${nameOf(item)}|${item.value.unit}`]).flatMap(apartIfSimultaneous)) {
     const [{ when, kind, flag, isJudged }] = same;
-    const shown = { ...resultLine(same), series: seriesOf(same), history: () => seriesOf(unique([...same, ...byName.get(nameOf(same[0]))])) };
+    const inAnyUnit = byName.get(nameOf(same[0]));
+    const shown = { ...resultLine(same, inAnyUnit[0]), series: seriesOf(same), history: () => seriesOf(unique([...same, ...inAnyUnit])) };
     const isOld = !shown.staysInSight && instant(when) && yearsBetween(when, latest.get(kind)[0].when) > (flag ? 3 : 1);
     if (isOld) section.leave('chart.left.older', shown.records.map((record) => ({ record })), shown.title);
     else if (shown.isAlone) section.lines.push(shown);

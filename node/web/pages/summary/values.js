@@ -7,6 +7,7 @@ const FLAGS = ['HH', 'LL', 'AA', 'HU', 'LU', 'H', 'L', 'A', 'POS', 'DET', 'R'];
 const CRITICAL = ['HH', 'LL', 'AA'];
 export const saysCritical = (text) => /^(critical|panic|kritisch)/i.test(text);
 const HARMLESS = ['N', 'NEG', 'ND', 'NR', 'S'];
+const TARGETS = ['therapeutic', 'treatment', 'recommended'];
 const UNITS = [['mm[Hg]', 'mmHg'], ['{1.73_m2}', '1.73 m²'], [/^Cel$/, '°C'], [/\{.*?\}/g, ''], ['10*3/uL', '×10³/µL'], ['10*6/uL', '×10⁶/µL'], [/m2$/, 'm²'],
   [/\[IU\]/i, 'IU'], [/^[uμ](?=(mol|g)\b)/, 'µ']];
 
@@ -42,34 +43,49 @@ export function measured(source) {
   return text ? { text, unit: '' } : null;
 }
 
-/** The usual range in words, its `limits` in the value's unit, and what is not usual about a value. `isJudged`: the hospital said enough to tell. */
-export function judge(source, value) {
-  const usual = list(source.referenceRange).filter((each) => each && (!each.type || hasCode(each.type, 'normal')));
-  const withUnit = (each) => {
-    const unit = unitWords(each.high?.unit ?? each.low?.unit);
-    return unit && unit !== value.unit ? `${between(each)} ${unit}` : between(each);
-  };
-  // Of several ranges, each is for other people. The physician sees them all.
-  const range = usual.map((each) => [string(each.text) || withUnit(each), usual.length > 1 && list(each.appliesTo).map(named).join(', ')]
-    .filter(Boolean).join(' ')).filter(Boolean).join(` ${words('chart.or')} `);
-  const [only] = usual.length === 1 ? usual : [{}];
-  const { low, high, isExclusive } = only.low || only.high ? only : rangeInText(string(only.text));
-  const isComparable = (end) => isNumber(end?.value) && value.number !== undefined && (!end.unit || isSameUnit(unitWords(end.unit), value.unit));
-  const [least, most] = [low, high].map((end) => (isComparable(end) ? numeric(end.value) : NaN));
+const endUnit = (end) => unitWords(end?.unit || end?.code);
+const isNormal = ({ type }) => !type || hasCode(type, 'normal') || /^normal/i.test(named(type));
+
+/** How a value stands to one range: `outside` is "H", "L" or empty. A range for another purpose, such as a toxic one, is not compared. */
+function compare(range, value, unitCode) {
+  const isTarget = isNormal(range) || hasCode(range.type, ...TARGETS);
+  const { low, high, isExclusive } = !isTarget ? {} : range.low || range.high ? range : rangeInText(string(range.text));
+  const hasSameUnit = (end) => !endUnit(end) || isSameUnit(endUnit(end), value.unit) || (!end.unit && end.code === unitCode);
+  const [least, most] = [low, high].map((end) => (isNumber(end?.value) && value.number !== undefined && hasSameUnit(end) ? numeric(end.value) : undefined));
   // "<14" may be anything below.
   const [smallest, largest] = [value.comparator?.startsWith('<') ? -Infinity : value.number, value.comparator?.startsWith('>') ? Infinity : value.number];
-  const isAtLimit = (limit) => isExclusive && !value.comparator && value.number === limit;
-  const outside = smallest > most || isAtLimit(most) ? 'H' : largest < least || isAtLimit(least) ? 'L' : '';
-  const isWithin = Boolean(low || high) && (!low || smallest >= least) && (!high || largest <= most);
+  const isAtLimit = (limit) => isExclusive && !value.comparator && limit !== undefined && value.number === limit;
+  return {
+    limits: { low: least, high: most },
+    outside: smallest > most || isAtLimit(most) ? 'H' : largest < least || isAtLimit(least) ? 'L' : '',
+    isWithin: Boolean(low || high) && (!low || smallest >= least) && (!high || largest <= most),
+  };
+}
+
+/** The usual range in words, its `limits` in the value's unit, and what is not usual about a value. `isJudged`: the hospital said enough to tell. */
+export function judge(source, value) {
+  const all = list(source.referenceRange).filter(Boolean);
+  // The level of a medicine has only a therapeutic range.
+  const usual = all.some(isNormal) ? all.filter(isNormal) : all;
+  const withUnit = (each) => {
+    const unit = endUnit(each.high) || endUnit(each.low);
+    return unit && unit !== value.unit ? `${between(each)} ${unit}` : between(each);
+  };
+  const range = usual.map((each) => [string(each.text) || withUnit(each), usual.length > 1 && list(each.appliesTo).map(named).join(', '),
+    !isNormal(each) && `(${named(each.type)})`].filter(Boolean).join(' ')).filter(Boolean).join(` ${words('chart.or')} `);
+  // Of several ranges, each is for other people. They judge a value only if they all agree.
+  const compared = usual.map((each) => compare(each, value, source.valueQuantity?.code));
+  const outside = compared.every((each) => each.outside === compared[0].outside) ? compared[0]?.outside : '';
+  const isWithin = compared.length > 0 && compared.every((each) => each.isWithin);
+  const limits = compared.length === 1 ? compared[0].limits : { low: undefined, high: undefined };
   const stated = list(source.interpretation);
   // The laboratory's own word comes first. A value outside of its range is flagged even where it says "normal".
   const code = FLAGS.find((flag) => stated.flatMap(codes).includes(flag)) ?? outside;
   const others = stated.filter((each) => !hasCode(each, ...HARMLESS, ...FLAGS) && !/^normal$/i.test(named(each))).map(named);
   const flag = unique([code && words(`chart.flag.${code}`), ...others]).join(', ');
-  const isJudged = Boolean(flag) || stated.length > 0 || isWithin;
+  const isJudged = Boolean(flag) || stated.some(named) || isWithin;
   return {
-    limits: { low: Number.isNaN(least) ? undefined : least, high: Number.isNaN(most) ? undefined : most },
-    range, flag, isJudged, isCritical: CRITICAL.includes(code) || others.some(saysCritical),
-    isUncompared: !isJudged && Boolean(range) && usual.length === 1 && value.number !== undefined && !isComparable(low) && !isComparable(high),
+    limits, range, flag, isJudged, isCritical: CRITICAL.includes(code) || others.some(saysCritical),
+    isUncompared: !isJudged && Boolean(range) && value.number !== undefined && limits.low === undefined && limits.high === undefined,
   };
 }
