@@ -1,6 +1,7 @@
 """Fills an access log with texts that contain "planted", and asks it everything. Release 0.5.0 can run this file."""
 
 import json
+import re
 import sys
 from contextlib import closing
 from importlib import import_module
@@ -47,11 +48,15 @@ def fill(log) -> None:
     log.note_refused("ehr", 1, "planted reason", NOW)
 
 
+_NOT_IN_0_5_0 = re.compile(r", gaps=\(\)|, is_answered=False|\b[A-Z]\w+(?=\(\w+=)")
+"""Fields that release 0.5.0 lacks, and the names of classes."""
+
+
 def answers(log) -> list[str]:
     with log.reading(rules.Scope(from_ms=0)) as reader:
         read = [(patient, [*rows], reader.treatments([patient])) for _, patient, rows in reader.patients(bool)]
     return [
-        repr(each).replace(", gaps=()", "").replace(", is_answered=False", "")  # Fields that 0.5.0 lacks.
+        _NOT_IN_0_5_0.sub("", repr(each))
         for each in (
             *(log.page(patient, with_names=True) for patient in PATIENTS),
             log.inspect(2, lambda _: None, lambda *_: None),

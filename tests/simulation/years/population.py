@@ -173,8 +173,11 @@ class Population:
                     for record in plain + hidden * has_consent:
                         nursery.start_soon(expect, physician, patient, record)
         assert not wrong, "\n".join(wrong)
-        for site in self._network.sites:
-            assert set(self._erased).isdisjoint(site.node.data_keys.records()), f"{site.name} has an erased record"
+        # A restored node destroys the keys that its backup has brought back once it has the current ledger.
+        stores = [site.node.data_keys for site in self._network.sites]
+        await self._network.until(
+            "no node has an erased record", lambda: not any(each.has(one) for each in stores for one in self._erased)
+        )
 
     async def _read(self, reader: Person, record: bytes, purpose: str) -> bytes | str:
         """Return a record's content, fetched through the reader's hospital, or the code of the refusal."""

@@ -83,9 +83,9 @@ def simulated(calendar: Calendar, names: tuple[str, ...], *, has_http: bool = Fa
     wires = KeyedWires(calendar, names, Weather())
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(parts, "time", SimpleNamespace(time_ns=lambda: calendar.wall_ms() * 1_000_000))
-        patch.setattr(parts, "Network", lambda name, seed, *_: KeyedPort(name, seed, wires))
+        patch.setattr(parts, "Network", lambda name, seed, *_, **__: KeyedPort(name, seed, wires))
         if not has_http:
-            patch.setattr(process, "_apps", lambda *_: ([], []))
+            patch.setattr(process, "_servers", lambda *_: ([], []))
         patch.setattr(process, "_handle_signals", _ignore_signals)
         patch.setattr(vote_log, "HALF_BYTES", HALF_BYTES)
         patch.setattr(os, "sync", lambda: None)
