@@ -9,6 +9,8 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from hmac import compare_digest
+from html import escape
+from http import HTTPStatus
 from http.client import HTTPResponse
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from importlib import import_module
@@ -174,10 +176,13 @@ _IDLE_S = 60.0
 _SENT_ON = ("Accept", "Accept-Encoding", "CareTrace-Office", "Content-Type", "If-None-Match", "Last-Event-ID", "Range")
 # These headers belong to one connection, or are replaced here.
 _NOT_RETURNED = {"connection", "keep-alive", "transfer-encoding", "server", "date"}
-_ENTRY_PAGE = b"""<!doctype html>
+_PAGE_HEAD = """<!doctype html>
 <html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>CareTrace</title>
-<p id="state">Opening CareTrace ...</p><script src="/enter.js"></script></html>
 """
+# Browsers ignore the header Refresh if the address has a fragment.
+_WAITING = """<p>This page returns when the node answers again.</p>
+<script nonce="{nonce}">setTimeout(() => location.reload(), 2000);</script>"""
+_ENTRY_PAGE = f'{_PAGE_HEAD}<p id="state">Opening CareTrace ...</p><script src="/enter.js"></script></html>'.encode()
 _ENTRY_SCRIPT = b"""const code = location.hash.slice(1);
 history.replaceState(null, '', '/');
 fetch('/enter', { method: 'POST', body: code }).then(async (answer) => {
@@ -365,8 +370,18 @@ class RelayRequest(BaseHTTPRequestHandler):
             connection.extend(_IDLE_S)
 
     def _refuse(self, status: int, code: str, detail: str) -> None:
+        if self.headers.get("Sec-Fetch-Mode") == "navigate":  # A person reads this answer, not a script.
+            self._show_refusal(status, detail)
+            return
         problem = {"type": "about:blank", "title": detail, "status": status, "code": code, "detail": detail}
         self._send(status, "application/problem+json", msgspec.json.encode(problem), {})
+
+    def _show_refusal(self, status: int, detail: str) -> None:
+        nonce = secrets.token_urlsafe(16)
+        waiting = _WAITING.format(nonce=nonce) if status == HTTPStatus.BAD_GATEWAY else ""
+        page = f"{_PAGE_HEAD}<p>{escape(detail)}</p>{waiting}</html>"
+        policy = f"default-src 'none'; script-src 'nonce-{nonce}'; base-uri 'none'"
+        self._send(status, "text/html; charset=utf-8", page.encode(), {"Content-Security-Policy": policy})
 
     def _send(self, status: int, media_type: str, content: bytes, headers: dict[str, str]) -> None:
         self.send_response(status)

@@ -172,9 +172,8 @@ class _DoorRequest(_FileRequest):
         try:
             with self.server.exchange("GET", "/", None, {}, _TIMEOUT_S) as (_, response):
                 page, policy = response.read(), response.getheader("Content-Security-Policy", "")
-        except CareTraceError:
-            words = f"{self.server.place.name} does not answer. Start it in the tour, and reload this page."
-            self._send(502, "text/plain", words.encode(), {})
+        except CareTraceError as error:
+            self._refuse(502, error.code, f"{self.server.place.name} does not answer. Start it in the tour.")
             return
         changes = {
             "<html ": f'<html data-node="http://{self.server.place.http}" ',  # Requests are signed for this URL.

@@ -97,5 +97,20 @@ def test_cookies_of_other_programs_at_localhost_do_not_hide_the_session(tmp_path
     assert status == 200
 
 
+def test_a_person_gets_a_refusal_as_a_page_and_a_script_as_json(tmp_path: Path) -> None:
+    with Relay(0, Node("<north>", tmp_path / "gone", 1.0).exchange, {}) as relay:
+        Thread(target=relay.serve_forever, args=(0.01,)).start()
+        browser, navigating = Browser(relay.port, f"{relay.cookie}={relay.session}"), {"Sec-Fetch-Mode": "navigate"}
+        status, _, page = browser.ask("GET", "/staff.html", **navigating)
+        _, _, problem = browser.ask("GET", "/v1/status")
+        _, _, closed = Browser(relay.port).ask("GET", "/staff.html", **navigating)
+        relay.shutdown()
+
+    assert (status, json.loads(problem)["code"]) == (502, "node.not_reachable")
+    assert b"<p>&lt;north&gt; does not answer" in page
+    assert b"<p>This address is incomplete" in closed
+    assert (b"reload" in page, b"reload" in closed) == (True, False)
+
+
 def test_a_node_on_another_machine_is_refused(shared: Operated) -> None:
     assert shared.refusal("web", "--node", "https://north.example", exit_code=2)["code"] == "usage"

@@ -68,6 +68,9 @@ def test_one_address_leads_to_a_consent_a_read_and_its_block(network: RunningNet
         open_tour(browser, address)
         browser.see("#members", "West Hospital")
         check(browser)
+        assert "have refused" in press_step(browser, "refusal")
+        with browser.inside(".desktop iframe"):
+            browser.see("main", "has not let you in")
         assert "has signed a consent" in press_step(browser, "consent")
         assert re.search(r"Dr Novak reads: \D+ [\d.]+ \S+", press_step(browser, "read"))
         with browser.inside(".desktop iframe"):
@@ -78,6 +81,8 @@ def test_one_address_leads_to_a_consent_a_read_and_its_block(network: RunningNet
         browser.open(link_of(browser, "[data-event=served] a"))
         browser.see("h1", block)
         browser.see("#genuine")
+        # The browser logs each refusal of a request, and Dr Novak's screen was refused the list of records.
+        assert [each for each in browser.complaints() if not re.search(r"/v1/records\?.* 403 ", each)] == []
 
 
 @pytest.mark.long
@@ -86,7 +91,7 @@ def test_each_door_shows_its_role_something_of_the_week(network: RunningNetwork)
         "patient": "Dr Amira Haddad",
         "physician": "Ives Dummett",
         "officer": "Nora Falk",
-        "desk": "Register",
+        "desk": "Who is at the desk?",
         "operator": "West Hospital",
         "pharmacist": "Recall",
     }
@@ -97,6 +102,13 @@ def test_each_door_shows_its_role_something_of_the_week(network: RunningNetwork)
         for role, words in shown.items():
             browser.open(doors[role])
             browser.see("main[data-page]", words)
+        assert browser.complaints() == []
+
+        open_tour(browser, address_of(network))
+        browser.press("#top button", "Deutsch")
+        browser.see("#door-patient", "Patientin")
+        browser.open(link_of(browser, "#door-patient"))
+        browser.see("html[lang=de] main[data-page]", "Dr Amira Haddad")
     for kind, barcode in TourClient(address_of(network)).state()["packs"].items():
         verify = ("product", "verify", "--udi", barcode, "--node", "north")
         assert network.ask(*verify, exit_code=0 if kind == "genuine" else 6)["verdict"] == kind

@@ -3,6 +3,7 @@ import { unhex } from '../../../node/web/js/bytes.js';
 import { keepPerson, kept } from '../../../node/web/js/keyring.js';
 import { personWith } from '../../../node/web/js/keys.js';
 import { getOpen } from '../../../node/web/js/node.js';
+import { chooseLanguage } from '../../../node/web/words/words.js';
 
 try {
   const { kind, role, secrets } = await (await getOpen('/door/person')).json();
@@ -10,6 +11,8 @@ try {
   const [before] = await kept();
   // Somebody who is signed in already keeps what they have changed, such as a new key.
   if (before?.did !== me.did) await keepPerson(kind === 'patient' ? me : { ...me, role });
+  const language = new URLSearchParams(location.search).get('language');
+  if (language) await chooseLanguage(language);
   location.replace(`/${location.search}${location.hash}`);
 } catch (error) {
   document.querySelector('main')?.append(error instanceof Error ? error.message : String(error));

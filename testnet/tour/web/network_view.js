@@ -2,6 +2,7 @@
 import { getOpen, pause } from '../../../node/web/js/node.js';
 import { Names } from '../../../node/web/pages/names.js';
 import { overview } from '../../../node/web/pages/network/overview.js';
+import { html, render } from '../../../node/web/pages/template.js';
 import { words } from '../../../node/web/words/words.js';
 
 const AGAIN_S = 2;
@@ -17,10 +18,10 @@ export async function showNetwork(place) {
   for (;;) {
     try {
       const names = new Names(null, (await source('/v1/hospitals')).hospitals);
-      place.replaceChildren(await overview({ source, names, isOperator: true, addressOf: (height) => `/staff.html#block/${height}` }));
+      render(await overview({ source, names, isOperator: true, addressOf: (height) => `/staff.html#block/${height}` }), place);
       return;
     } catch (error) {
-      place.textContent = words('tour.noMap', { why: error instanceof Error ? error.message : String(error) });
+      render(html`<div class="card"><p>${words('tour.noMap')}</p><p class="soft" lang="en">${error instanceof Error ? error.message : String(error)}</p></div>`, place);
       await pause(AGAIN_S);
     }
   }

@@ -22,15 +22,16 @@ export const ON_SCREENS = ['refusal', 'consent', 'read'];
 const chartPage = ({ patient }) => `patient/${encodeURIComponent(patient)}`;
 
 /**
- * The address of each role's pages.
+ * The address of each role's pages. A door is another origin, which knows the tour's language only from its address.
  * @param {Tour} tour
+ * @param {string} language
  */
-export const doorsOf = (tour) => ({
-  patient: `${tour.doors.patient}/door`,
-  physician: `${tour.doors.physician}/door#${chartPage(tour)}`,
+export const doorsOf = (tour, language) => ({
+  patient: `${tour.doors.patient}/door?language=${language}`,
+  physician: `${tour.doors.physician}/door?language=${language}#${chartPage(tour)}`,
   officer: '/staff.html#inbox',
   desk: '/staff.html#desk',
-  pharmacist: `${tour.doors.pharmacist}/door#counter`,
+  pharmacist: `${tour.doors.pharmacist}/door?language=${language}#counter`,
   operator: '/staff.html#network',
 });
 
@@ -39,10 +40,11 @@ export const doorsOf = (tour) => ({
  * not shown between the consent and the read.
  * @param {Tour} tour
  * @param {string} step
+ * @param {string} language
  */
-export const screensAfter = (tour, step) => ({
-  phone: `${tour.doors.patient}/door?spotlight=Novak#${step === 'consent' ? 'allowed' : 'seen'}`,
-  desktop: `${tour.doors.visitor}/door#${['refusal', 'read'].includes(step) ? chartPage(tour) : 'patient'}`,
+export const screensAfter = (tour, step, language) => ({
+  phone: `${tour.doors.patient}/door?language=${language}&spotlight=Novak#${step === 'consent' ? 'allowed' : 'seen'}`,
+  desktop: `${tour.doors.visitor}/door?language=${language}${['refusal', 'read'].includes(step) ? `#${chartPage(tour)}` : '&spotlight=Dummett#patient'}`,
 });
 
 /**

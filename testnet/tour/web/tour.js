@@ -38,7 +38,7 @@ function troubleOf(error) {
  * @param {Tour} now
  */
 function loadScreens(now) {
-  screens = Object.fromEntries(Object.entries(screensAfter(now, current)).map(([name, src]) =>
+  screens = Object.fromEntries(Object.entries(screensAfter(now, current, language())).map(([name, src]) =>
     [name, Object.assign(document.createElement('iframe'), { src, title: words(`tour.screen.${name}`) })]));
 }
 
@@ -107,7 +107,7 @@ function notices({ running, chapters, hospitals, steps }) {
 function doors(now) {
   const places = { first: hospital(now.hospitals[0].name) };
   return html`<section aria-labelledby="doors-title"><h2 id="doors-title" class="heard">${words('tour.doors')}</h2>
-    <ul class="doors">${Object.entries(doorsOf(now)).map(([role, address]) => html`<li>
+    <ul class="doors">${Object.entries(doorsOf(now, language())).map(([role, address]) => html`<li>
       <a id="door-${role}" target="_blank" href=${now.running === 'week' ? omitted : address}>
         <strong>${words(`tour.door.${role}`)} <span aria-hidden="true">↗</span></strong>
         <span>${words(`tour.door.${role}.hint`, places)}</span></a></li>`)}</ul></section>`;
@@ -163,6 +163,7 @@ function stagePart(now) {
 /** @param {string} code */
 async function speak(code) {
   await chooseLanguage(code);
+  if (tour && stage === 'screens') loadScreens(tour);
   draw();
 }
 

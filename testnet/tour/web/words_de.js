@@ -51,7 +51,7 @@ export default {
   'tour.event.refused': 'Die Häuser haben abgelehnt und die Anfrage festgehalten.',
   'tour.event.refused_otherwise': 'Die Häuser haben abgelehnt: {why}.',
   'tour.event.granted': 'Ives hat eine Einwilligung für sieben Tage signiert.',
-  'tour.event.granted_before': 'Ihre Einwilligung gilt bereits.',
+  'tour.event.granted_before': 'Die Einwilligung gilt bereits.',
   'tour.event.permitted': 'Die Häuser haben die Einwilligung geprüft und erlauben den Abruf.',
   'tour.event.served': 'Der Abruf ist festgehalten, signiert von {signers} der {hospitals} Häuser. Erst dann gab {hospital} den Schlüssel heraus.',
   'tour.event.opened': 'Dr. Novak liest: {content}.',
@@ -66,10 +66,10 @@ export default {
   'tour.event.healed': '{hospital} hat die wahren Blöcke von den anderen geholt.',
   'tour.event.started': 'Alle Häuser laufen.',
 
-  'tour.noMap': 'Die Karte erscheint, sobald das erste Haus antwortet: {why}',
+  'tour.noMap': 'Die Karte erscheint, sobald das erste Haus antwortet.',
   'tour.stage': 'Was geschieht',
   'tour.stage.network': 'Das Netz',
-  'tour.stage.screens': 'Ihre Bildschirme',
+  'tour.stage.screens': 'Beide Bildschirme',
   'tour.screen.phone': 'Ives’ Telefon',
   'tour.screen.desktop': 'Dr. Novaks Bildschirm',
 };

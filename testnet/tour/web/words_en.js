@@ -66,7 +66,7 @@ export default {
   'tour.event.healed': '{hospital} has fetched the true ledger from the others.',
   'tour.event.started': 'All hospitals run.',
 
-  'tour.noMap': 'The map appears once the first hospital answers: {why}',
+  'tour.noMap': 'The map appears once the first hospital answers.',
   'tour.stage': 'What happens',
   'tour.stage.network': 'The network',
   'tour.stage.screens': 'Their screens',

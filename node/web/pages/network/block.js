@@ -89,10 +89,10 @@ export function show(here) {
   return checkedPage(height === null ? words('page.block') : words('block.title', { height: number(height) }), async () => {
     if (height === null) return notFound('block.none');
     const content = height && await (isOperator(here.me) ? asOperator(here, height) : fromReceipts(here, height, named));
-    if (content === null) return notFound(isOperator(here.me) ? 'block.none' : 'block.notYours');
-    return html`${content ? view(here, content) : genesis(here)}
+    const missing = isOperator(here.me) ? 'block.none' : 'block.notYours';
+    return html`${content === null ? notFound(missing) : content ? view(here, content) : genesis(here)}
       <p class="row spread">${isOperator(here.me) && height ? html`<a href="#block/${height - 1}" rel="prev">${words('block.before')}</a>` : omitted}
         <a href="#network">${words('page.network')}</a>
-        ${isOperator(here.me) ? html`<a href="#block/${height + 1}" rel="next">${words('block.after')}</a>` : omitted}</p>`;
+        ${isOperator(here.me) && content !== null ? html`<a href="#block/${height + 1}" rel="next">${words('block.after')}</a>` : omitted}</p>`;
   });
 }

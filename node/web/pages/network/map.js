@@ -17,7 +17,7 @@ const SIGNS = { well: '✓', behind: '!', abstains: '!', silent: '✕', unknown:
  */
 export function clock(moment) {
   const date = new Date(moment);
-  return date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString(locale()) : time(moment);
+  return date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString(locale()).replace(' ', '\u00a0') : time(moment);
 }
 
 /** @param {Member} member */

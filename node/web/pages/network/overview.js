@@ -37,7 +37,8 @@ const seats = ({ validators, quorum }) => html`<span class="net-seats" aria-hidd
 function verdict(status, { names, isOperator }) {
   const { kind, level, spare } = verdictOf(status);
   const places = { ...status.quorum, of: status.validators.length, count: spare, hospital: names.hospital(status.member) };
-  const reasons = isOperator ? status.why_not ?? [] : [];
+  // Without a quorum, the node's reasons would repeat the verdict and the map.
+  const reasons = isOperator && kind === 'notReady' ? status.why_not ?? [] : [];
   return { level, content: html`<strong>${words(`network.is.${kind}`, places)}</strong>
     <span>${words('network.quorum', places)}</span>${reasons.map((why) => html`<span lang="en">${why}</span>`)}` };
 }
