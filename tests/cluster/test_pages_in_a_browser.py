@@ -80,7 +80,7 @@ def check(browser: Browser, *expected: str) -> None:
     if not browser.run("return 'axe' in window"):
         browser.run(axe())
     # Until a page is loaded, the one before it is shown, or "Loading" without a heading.
-    until(lambda: browser.run("return document.querySelector('main:not([aria-busy]) h1') !== null"))
+    until(lambda: browser.run("return document.querySelector('h1:not(main[aria-busy] h1)') !== null"))
     assert browser.run_until_done(CHECK, ALL_WCAG) == []
     assert browser.run(WIDER) == 0
     assert browser.run(COVERED) == []
