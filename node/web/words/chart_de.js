@@ -236,6 +236,7 @@ export default {
   'banner.emergency': 'Notfallzugriff bis {time}',
   'banner.breakGlass': 'Notfall: ohne Einwilligung öffnen',
   'banner.none': 'nichts in den geöffneten Einträgen',
+  'banner.unknown': 'aus den für Sie lesbaren Einträgen nicht bekannt',
   'banner.notOpened': 'noch nicht geöffnet',
   'timeline.title': 'Aufenthalte, Eingriffe und Briefe',
   'timeline.all': 'Alle Jahre',

@@ -236,6 +236,7 @@ export default {
   'banner.emergency': 'Emergency access until {time}',
   'banner.breakGlass': 'Emergency: open without consent',
   'banner.none': 'none in the opened records',
+  'banner.unknown': 'not known from the records that you may read',
   'banner.notOpened': 'not opened yet',
   'timeline.title': 'Stays, operations and letters',
   'timeline.all': 'All years',

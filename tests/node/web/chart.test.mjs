@@ -314,3 +314,9 @@ test('an allergy names each substance of its reactions, and what happened', asyn
 test('the list says that "no known allergy" is contradicted', () => {
   assert.match(otto.row('No known allergy'), /other records name allergies/);
 });
+
+test('the banner does not say "none" about a kind of records that the reader may not read', async () => {
+  const { summary } = await pageOf([result({})]);
+  assert.match(summary.textContent, /Alertsnot known from the records that you may read/);
+  assert.match(summary.textContent, /Blood groupnone in the opened records/);
+});

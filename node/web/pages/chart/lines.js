@@ -156,13 +156,13 @@ export function gapsOf(contents, { id, isUnknown }) {
 }
 
 /**
- * Says that nothing was found in the records of a category, or that none of them is open.
+ * Says that nothing was found in the records of a category, that none of them is open, or that the reader has none.
  * @param {Contents} contents
  * @param {string} category
  */
 export function absenceOf(contents, category) {
-  const isClosed = contents.unopened(category) > contents.paperwork(category) && !contents.records.some((each) => each.category === category);
-  return html`<p class="note">${words(isClosed ? 'banner.notOpened' : 'banner.none')}</p>`;
+  const [isOpen, isClosed] = [contents.records.some((each) => each.category === category), contents.unopened(category) > contents.paperwork(category)];
+  return html`<p class="note">${words(isOpen ? 'banner.none' : isClosed ? 'banner.notOpened' : 'banner.unknown')}</p>`;
 }
 
 /**
