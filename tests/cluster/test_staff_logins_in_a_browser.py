@@ -37,6 +37,12 @@ IDLE = "const now = Date.now; Date.now = () => now() + 601_000; dispatchEvent(ne
 LOADED_BYTES = """
     return [...performance.getEntriesByType('navigation'), ...performance.getEntriesByType('resource')]
       .filter(({ name }) => !name.endsWith('.js')).reduce((sum, { encodedBodySize }) => sum + encodedBodySize, 0)"""
+# The node tells no names, and says which hospitals are silent, until ``silent`` is deleted.
+WITHOUT_NAMES = """
+    const ask = window.fetch;
+    window.silent = [];
+    window.fetch = async (asked, options) => (window.silent && String(asked).includes('patient-names/show')
+      ? Response.json({ patients: [], unanswered: window.silent }) : ask(asked, options));"""
 NOT_LET_IN = r"/v1/records\?patient=.* 403"
 
 
@@ -303,11 +309,26 @@ def test_a_physician_finds_an_unconscious_patient_of_another_hospital_and_reads_
     pc.see("#found li", "Not exactly what you typed")
     check(pc)
     assert len(network.ask("patient", "searches", "--node", "south")["searches"]) == 2
+    get_the_name_late(pc)
 
     network.settle()
     lines = network.ask("audit", "patient", "otto", "--node", "south")["entries"]
     records = [each["record"] for each in lines if each["action"] == "read"]
     assert len(records) == len(set(records)) == 41
+
+
+def get_the_name_late(pc: Browser) -> None:
+    chart = pc.run("return document.querySelector('#found a').hash")
+    pc.run(WITHOUT_NAMES)
+    pc.press("nav a", "What I did")
+    pc.see("main li a", "Patient …")
+    pc.run("window.silent = ['south']; location.hash = arguments[0]", chart)
+    pc.see("#no-name", "South Hospital")
+    pc.run("delete window.silent")
+    assert "Otto Brandvold" in pc.see("#identity", "7001")
+    assert "Otto" in pc.run("return document.documentElement.style.getPropertyValue('--on-each-sheet')")
+    pc.see("#chart[aria-busy=false] #basis", "41")
+    assert pc.run("scrollTo(0, 1000); return [scrollY, identity.getBoundingClientRect().top]") == [1000, 0]
 
 
 def read_the_chart(pc: Browser) -> None:

@@ -12,9 +12,10 @@ import { gapWarning } from './gaps.js';
 import { naming } from './naming.js';
 import { RecordFile } from './record_list.js';
 import { searchForm } from './search.js';
-import { doing, h, icon, lead, nothing, present } from './view.js';
+import { doing, h, icon, lead, nothing, present, printOnEachSheet } from './view.js';
 
 const SHOWN = 50;
+const NAME_AGAIN_MS = 3000;
 /** Patients whose emergency was opened a moment ago. Their chart opens without another tap. */
 export const justOpened = new Set();
 
@@ -75,11 +76,10 @@ async function recordsOf(here, patient) {
   const glass = `#glass/${encodeURIComponent(patient)}`;
   const access = h('p', { id: 'access' }, emergency && h('strong', {}, icon('alert'), words('banner.emergency', { time: time(emergency.until) })),
     h('a', { class: 'no-print', href: '#patient' }, words('patient.other')));
-  const heading = [
-    h('div', { id: 'banner' },
-      h('div', { id: 'identity' }, h('h1', { 'data-on-each-sheet': true }, names.patient(patient)), isNamed && details(here, patient)),
-      access, warnings),
-    !isNamed && silent.length > 0 && h('p', { class: 'soft' }, words('patient.noName', { hospitals: names.hospitals(silent) })),
+  const title = h('h1', { 'data-on-each-sheet': true }, names.patient(patient));
+  const heading = () => [
+    h('div', { id: 'banner' }, h('div', { id: 'identity' }, title, isNamed && details(here, patient)), access, warnings),
+    !isNamed && silent.length > 0 && missingName(here, patient, title, silent),
     !isNamed && !me.isByLogin && naming(here, patient),
   ];
   const offer = h('section', { class: 'card alarm stack no-print' },
@@ -94,17 +94,39 @@ async function recordsOf(here, patient) {
     // Not let in, or a code with a mistake in it.
     const { kind } = await get(me, `/v1/people/${patient}`, { keys: true });
     if (kind !== 'patient') throw new Trouble('identity.not_patient', 'a practitioner');
-    return [heading, h('div', { class: 'stack' }, h('section', { class: 'card stack', id: 'not-let-in' },
-      h('h2', {}, words('patient.notLetIn')), await asking(me, patient)), offer)];
+    const question = await asking(me, patient);
+    return [heading(), h('div', { class: 'stack' }, h('section', { class: 'card stack', id: 'not-let-in' },
+      h('h2', {}, words('patient.notLetIn')), question), offer)];
   }
   if (!emergency && !me.mayNotOpenEmergency) access.prepend(h('a', { class: 'no-print', id: 'break-glass', href: glass }, words('banner.breakGlass')));
   const [warning, records] = recordsPlace(file, warnings, justOpened.delete(patient));
   return [
-    heading,
+    heading(),
     emergency && otherFiles(here, emergency, cases),
     warning,
     records,
   ];
+}
+
+/** Says which hospitals did not tell the name, and puts it into `title` once they do. */
+function missingName(here, patient, title, silent) {
+  const { names } = here;
+  const note = h('p', { class: 'soft', id: 'no-name' }, words('patient.noName', { hospitals: names.hospitals(silent) }));
+  async function again() {
+    const isSilent = await names.lookPatients([patient]).then(({ length }) => length > 0, () => true);
+    if (!note.isConnected) return;
+    if (names.hasPatient(patient)) {
+      title.textContent = names.patient(patient);
+      title.after(details(here, patient));
+      printOnEachSheet(title.textContent);
+    } else if (isSilent) {
+      setTimeout(again, NAME_AGAIN_MS);
+      return;
+    }
+    note.remove();
+  }
+  setTimeout(again, NAME_AGAIN_MS);
+  return note;
 }
 
 /** A file's records, and the warning that some are still to come. They appear by themselves until the reader opens any. */

@@ -101,6 +101,9 @@ export function ask(title, ...content) {
   heading.focus();
 }
 
+/** The style sheet prints this in the margin. The window's title would leave the name in the browser's history. */
+export const printOnEachSheet = (text) => document.documentElement.style.setProperty('--on-each-sheet', `"${CSS.escape(text)}"`);
+
 /** A button that asks once more before it does something; `no` is what to press instead. */
 export function sure(id, label, question, act, no = words('app.no')) {
   const place = h('div', { class: 'row' });
