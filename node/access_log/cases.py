@@ -18,10 +18,12 @@ from node.access_log.officer_rules import Staffer, Traits
 BY_CHANCE_MAX = 25
 """A look is listed if, at its rarity, at most this many of a day's looks would be like it by chance."""
 PEERS_MIN = 5
-"""A department with fewer active people is compared with the whole hospital."""
+"""Fewer active people than this are compared with a wider circle."""
 SERVICE_PEOPLE_MIN, SERVICE_PATIENTS_MIN = 3, 10
 _SPREADS = 6
 _SPREAD_MIN = 0.7
+_CLEAR = 1.5
+"""The weight of the first case that has about 1.5 times the highest ordinary number."""
 _NIGHT_SHIFT_SHARE = 0.1
 """A department with this share of its looks at night has a night shift."""
 _RARE_SHARE = 0.01
@@ -29,6 +31,8 @@ _ALWAYS = {"oneself": 4.0, "address": 2.0, "team": 1.0}
 """These reasons make a case however common they are, and add this much to its weight."""
 
 Kind = Literal["employee", "colleague", "many-people", "many-patients"]
+_Job = tuple[str, str]
+"""A group and a role."""
 
 
 class Tie(IntEnum):
@@ -36,8 +40,9 @@ class Tie(IntEnum):
 
     UNKNOWN = 0
     TREATS = 1
-    OTHER_DEPARTMENT = 2
-    NO_STAY = 3
+    TREATS_AT_ANOTHER_TIME = 2
+    OTHER_DEPARTMENT = 3
+    NO_STAY = 4
 
 
 @dataclass(slots=True, kw_only=True)
@@ -46,6 +51,7 @@ class Contact:
 
     Attributes:
         group: the person's peers: their departments, or else their role or source.
+        role: the role that the log states, if any.
         patient, traits: the patient's id, and what is known of them.
         kinship: what both have in common, as keys of ``POINTS``; also ``team`` for a colleague of the own department.
         accesses: how many lines the look has.
@@ -54,6 +60,7 @@ class Contact:
 
     staffer: Staffer
     group: str
+    role: str
     patient: str
     traits: Traits
     tie: Tie
@@ -103,7 +110,9 @@ def find_cases(contacts: Sequence[Contact]) -> Caseload:
     strangers = {at for at, each in enumerate(contacts) if each.tie > usual_ties[each.group]}
     untreated = {at for at, each in enumerate(contacts) if each.tie != Tie.TREATS}
     hunts = _outliers(contacts, "many-patients", [(strangers, {}), (range(len(contacts)), {})], frozenset())
-    crowds = _outliers(contacts, "many-people", [(strangers, {}), (untreated, _need_of_care(contacts))], _places(hunts))
+    # Somebody who barely stands out may do so because of one famous patient, so their looks still count there.
+    clear, slight = ([each for each in hunts if (each.weight >= _CLEAR) == is_clear] for is_clear in (True, False))
+    crowds = _outliers(contacts, "many-people", [(strangers, {}), (untreated, _need_of_care(contacts))], _places(clear))
     # Their looks must not count as habits, or a busy snooper would excuse the whole ward.
     in_numbers = _places([*hunts, *crowds])
     chances = _Chances(contacts, strangers, in_numbers)
@@ -119,10 +128,11 @@ def find_cases(contacts: Sequence[Contact]) -> Caseload:
         Case(kind, _weight(looks.values()), {at: why for at, (_, why) in looks.items()})
         for (kind, _), looks in grouped.items()
     ]
-    taken = _places(cases)
-    for case in (*hunts, *crowds):
+    taken = {*_places(cases)}
+    for case in (*clear, *crowds, *slight):
         left = {at: ("no-treatment",) * (at in strangers) for at in case.looks if at not in taken}
         cases += [case._replace(looks=left)] if left else []
+        taken.update(left)
     cases.sort(key=lambda each: (-each.weight, min(each.looks)))
     return Caseload(cases, [*_services(contacts, usual_ties, strangers)])
 
@@ -175,6 +185,24 @@ def _norm(counts: Iterable[int]) -> _Norm:
     return _Norm(middle, upper + _SPREADS * max(upper - middle, sqrt(middle), _SPREAD_MIN))
 
 
+def _norms(counts: Sequence[tuple[_Job, int]]) -> dict[_Job, _Norm]:
+    """Return the norm of each job: a ward's physicians have more patients than its nurses.
+
+    A job with few people gets the higher norm of its group and of its role, or else that of everybody.
+    """
+    peers = defaultdict[tuple[str | None, str | None], list[int]](list)
+    for (group, role), count in counts:
+        for each in {(group, role), (group, None), (None, role or None), (None, None)}:
+            peers[each].append(count)
+    known = {each: _norm(own) for each, own in peers.items() if len(own) >= PEERS_MIN or each == (None, None)}
+
+    def norm_of(group: str, role: str) -> _Norm:
+        wider = [known[each] for each in ((group, None), (None, role)) if each in known]
+        return known.get((group, role)) or max(wider, key=lambda each: each.most, default=known[None, None])
+
+    return {job: norm_of(*job) for job in {job for job, _ in counts}}
+
+
 def _outliers(
     contacts: Sequence[Contact],
     kind: Kind,
@@ -187,23 +215,20 @@ def _outliers(
     the case.
     """
     by_person, cases = kind == "many-patients", dict[str, Case]()
-    groups = {each.staffer.id: each.group for each in contacts} if by_person else {c.patient: "" for c in contacts}
-    for places, factors in choices if groups else ():
+    jobs = {c.staffer.id: (c.group, c.role) for c in contacts} if by_person else {c.patient: ("", "") for c in contacts}
+    for places, factors in choices if jobs else ():
         looks, others = defaultdict[str, list[int]](list), defaultdict[str, set[str]](set)
         for at in (each for each in places if each not in without):
             person, patient = contacts[at].staffer.id, contacts[at].patient
             looks[person if by_person else patient].append(at)
             others[person if by_person else patient].add(patient if by_person else person)
-        counts = defaultdict[str, list[int]](list)
-        for key, group in groups.items():
-            counts[group].append(len(others.get(key, ())))
-        overall = _norm(count for each in counts.values() for count in each)
-        norms = {group: _norm(each) if len(each) >= PEERS_MIN else overall for group, each in counts.items()}
-        for key, seen in others.items():
-            norm = norms[groups[key]]
-            if key not in cases and len(seen) > (most := norm.most * factors.get(key, 1)):
-                weight = 1 + 3 * log10(len(seen) / most)
-                cases[key] = Case(kind, weight, dict.fromkeys(looks[key], ()), len(seen), norm.usual)
+        norms = _norms([(job, len(others.get(key, ()))) for key, job in jobs.items()])
+        excess = {key: len(seen) / (norms[jobs[key]].most * factors.get(key, 1)) for key, seen in others.items()}
+        above = sorted((key for key in excess if excess[key] > 1 and key not in cases), key=lambda key: -excess[key])
+        for rank, key in enumerate(above, 1):
+            # If many stand out by little, that is a habit which the tables do not show.
+            if (weight := 1 + 3 * log10(excess[key]) - log10(rank)) >= 0:
+                cases[key] = Case(kind, weight, dict.fromkeys(looks[key], ()), len(others[key]), norms[jobs[key]].usual)
     return [*cases.values()]
 
 
@@ -232,16 +257,17 @@ class _Chances:
 
     def rate(self, contact: Contact, *, is_stranger: bool) -> tuple[float, tuple[str, ...]] | None:
         """Return the weight of a look and its reasons; None if chance explains it."""
-        # Somebody must treat a colleague. That is only odd in the own department, or without a task.
+        long = self._of_peers(contact, f"length {_length(contact)}") if contact.tie > Tie.TREATS else 1
+        # Somebody must work for a colleague. That is only odd in the own department, without a task, or at length.
         chances = {each: self._of_kinship(contact, each) for each in contact.kinship}
-        if "team" in chances or not (is_stranger or contact.tie == Tie.UNKNOWN):
+        if "team" in chances or not (is_stranger or contact.tie == Tie.UNKNOWN or long < _RARE_SHARE):
             chances.pop("colleague", None)
         if is_stranger:
             chances["no-treatment"] = self._of_peers(contact, contact.tie.name)
             if contact.is_night and (night := self._of_peers(contact, "night")) < _NIGHT_SHIFT_SHARE:
                 chances["night"] = night
-            if (long := self._of_peers(contact, f"length {_length(contact)}")) < _RARE_SHARE:
-                chances["long"] = long
+        if long < _RARE_SHARE:
+            chances["long"] = long
         if contact.is_unlisted:
             own = self._unlisted[contact.staffer.id]
             if (unlisted := (self._unlisted_looks - own + 1) / (self._looks - own + 2)) < _RARE_SHARE:

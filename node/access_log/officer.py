@@ -46,6 +46,7 @@ from node.access_log.officer_rules import (
     reasons_of,
     split_name,
     traits_in,
+    treatments_by,
 )
 from node.access_log.seals import OwnLog
 from node.access_log.store import NOTES, REVIEWS, AccessRow, EncounterState, StoredLine, Visit, fold_visits
@@ -405,6 +406,7 @@ class _Comparison:
             contact = Contact(
                 staffer=staffer,
                 group=self._group(visit.account),
+                role=visit.account.role,
                 patient=patient.ids[0],
                 traits=traits,
                 tie=tie,
@@ -429,6 +431,7 @@ class _Comparison:
             gaps.append("staff-department")
         else:
             tie = Tie.OTHER_DEPARTMENT if is_in_care(visit.first_ms, stays) else Tie.NO_STAY
+            tie = Tie.TREATS_AT_ANOTHER_TIME if treatments_by(staffer, stays) else tie
             gaps += ["encounters-old"] if visit.first_ms > encounters.imported_ms else []
         for gap in gaps:
             self._tally.gaps["no-staff" if gap == "staff-unknown" and self.directory.is_empty else gap] += 1

@@ -106,7 +106,6 @@ BEFORE_MS, AFTER_MS = 7 * DAY_MS, 30 * DAY_MS
 POINTS = {"oneself": 8, "address": 6, "surname": 3, "street": 3, "colleague": 3, "no-treatment": 1}
 
 _ABBREVIATIONS = (
-    (re.compile(r"([aou])e"), r"\1"),
     (re.compile(r"(?:strasse|str|\bstreet|\bst)\b"), "str"),
     (re.compile(r"(?:platz|\bplace|pl)\b"), "pl"),
     (re.compile(r"\broad\b"), "rd"),
@@ -114,6 +113,11 @@ _ABBREVIATIONS = (
     (re.compile(r"\blane\b"), "ln"),
     (re.compile(r"\bdrive\b"), "dr"),
     (re.compile(r"\bboulevard\b"), "blvd"),
+    (re.compile(r"\bcourt\b"), "ct"),
+    (re.compile(r"\bsquare\b"), "sq"),
+    (re.compile(r"\b(?=(?:north|south|east|west)\b)(.)\w+"), r"\1"),
+    # Umlauts come last, or "avenue" would lose its end.
+    (re.compile(r"([aou])e"), r"\1"),
 )
 _FLAT = re.compile(r"(?:\b(?:apt|apartment|flat|unit|suite|whg|wohnung)\b\.?|#) ?\w+|\bc/o [^,]*")
 _HOUSE = re.compile(r"([0-9]+)(?![0-9]|nd\b|rd\b|th\b|str\b) ?([a-z]\b)?")
@@ -284,8 +288,12 @@ def is_in_care(time_ms: int, treatments: Iterable[Treatment]) -> bool:
 
 def is_explained(staffer: Staffer, first_ms: int, treatments: Iterable[Treatment]) -> bool:
     """Tell whether somebody, or one of their departments, treated the patient around a time."""
-    own = (each for each in treatments if each.department in staffer.departments or each.who == staffer.id)
-    return is_in_care(first_ms, own)
+    return is_in_care(first_ms, treatments_by(staffer, treatments))
+
+
+def treatments_by(staffer: Staffer, treatments: Iterable[Treatment]) -> list[Treatment]:
+    """Return the treatments by somebody, or by one of their departments."""
+    return [each for each in treatments if each.department in staffer.departments or each.who == staffer.id]
 
 
 def reasons_of(staffer: Staffer, patient: Traits, numbers: Collection[str], *, is_employed: bool) -> list[str]:

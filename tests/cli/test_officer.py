@@ -338,6 +338,8 @@ def test_on_version_2_a_review_holds_without_seals_and_forgets_its_patient(tmp_p
         ("Hauptstraße 5 a, 53111 Bonn", "HAUPTSTR. 5A 53111 BONN"),
         ("Kölner Straße 12, Bonn", "Koelner Str.12, 53111 Bonn"),
         ("12 Main Street, Apt 4, Springfield", "12 MAIN ST., Springfield"),
+        ("673 Wescal Ave, 60615", "673 WESCAL AVENUE Apt 2, 60615-1234"),
+        ("8 N. Elm Ct, 60615", "8 North Elm Court, 60615"),
         ("12, rue Victor Hugo, 75001 Paris", "rue Victor-Hugo 12"),
     ],
 )
