@@ -17,9 +17,8 @@ from caretrace.client.errors import Exit, usage_error
 from caretrace.client.session import Session
 from cli.command import Answer, Verb
 from cli.import_files import files_in, read_parts, unreadable
-from cli.layout import table
 from cli.options import reading
-from cli.own_log_import import LINE_COLUMNS, line_row, named_columns, refusal_table
+from cli.own_log_import import named_columns, preview, refusal_table
 from cli.session import home_of_node
 from node.access_log.days import zone_name
 from node.access_log.formats import LOG_TITLES, Delivery, read_fields
@@ -71,7 +70,9 @@ def propose_source(session: Session, name: str, file: Path, columns: Sequence[st
     if is_written:
         with home.config_file.open("ab") as opened:
             opened.write(settings.encode())
-    lines = table(LINE_COLUMNS, map(line_row, accesses[:_LINES_SHOWN]), "No event of this file gives a line.")
+    lines = preview(
+        accesses[:_LINES_SHOWN], {**config.log_sources, name: source}, "No event of this file gives a line."
+    )
     if is_written:
         step = f"Added to {home.config_file}. Restart the node, and run: caretrace audit import FILE --source {name}"
     elif report.refused or not report.lines:
@@ -112,9 +113,9 @@ def _columns_of(file: Path, source: LogSource, named: Mapping[str, str]) -> dict
 
 
 def _tried(file: Path, name: str, source: LogSource) -> tuple[LogSource, Report, list[Access], list[str]]:
-    """Read the first events. If dates are unclear, and only one order reads them all, the source gets that order."""
+    """Read the first events. If only one order reads all dates, the source gets it: later days may be unclear."""
     report, accesses, notes = _sample(file, name, source)
-    if not source.date_order and any("date_order" in each.reason for each in report.refusals):
+    if not source.date_order:
         tried = ((each, *_sample(file, name, each)) for each in (replace(source, date_order=o) for o in ("dmy", "mdy")))
         # A date in the future is refused, and that would make a guess look like a fact.
         fitting = [each for each in tried if not any("not a date" in one.reason for one in each[1].refusals)]

@@ -22,10 +22,12 @@ from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from cli.command import Answer, Verb
 from cli.import_files import Part, digest_of, files_in, read_parts, unreadable
-from cli.layout import facts, table, to_the_second
+from cli.layout import facts, table
+from cli.local_time import time_cell, zone_title
 from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
+from node.access_log.days import zone_name, zone_of
 from node.access_log.formats import KINDS, NOT_UTF8, Delivery, Kind, TableRow, read_fields
 from node.access_log.intake import (
     LINES,
@@ -52,7 +54,6 @@ from node.config import Config, LogSource, load_config
 T = TypeVar("T")
 _DEFAULT_SOURCE = "ehr"
 _SHOWN_LINES = 10
-LINE_COLUMNS = ("TIME (UTC)", "PATIENT", "WHO", "NAME", "ROLE", "ACT", "WHAT", "PURPOSE", "OUTCOME")
 
 
 class _StoredLines(msgspec.Struct):
@@ -110,7 +111,8 @@ def import_log(session: Session, file: Path, source: str | None, dry_run: bool) 
     caretrace audit source proposes. Lines cannot be removed, so try --dry-run first.
     Importing a file again adds nothing twice. Exit code 1 if an event was refused; all others are stored.
     """
-    name, settings = _choose_source(load_config(home_of_node(session), os.environ), source)
+    config = load_config(home_of_node(session), os.environ)
+    name, settings = _choose_source(config, source)
     sender = _LineSender(session=session, source=name, dry_run=dry_run)
     report, notes, failed = _read_log(files_in(file), settings, sender)
     guess = NOT_UTF8 in notes
@@ -119,7 +121,7 @@ def import_log(session: Session, file: Path, source: str | None, dry_run: bool) 
     parts = [facts([("source", name), *_counts(report, dry_run=dry_run)])]
     if dry_run:
         known = sender.failure or f"The log has {sender.known} of these {report.lines} lines already."
-        parts.append(table(LINE_COLUMNS, map(line_row, sender.first), "the file has no lines"))
+        parts.append(preview(sender.first, config.log_sources, "the file has no lines"))
         parts.append(f"{known}\nNothing was stored: this was a dry run.")
     parts.append(refusal_table(report))
     notes += [f"{count} of the events have {doubt}" for doubt, count in report.doubts.items()]
@@ -203,11 +205,17 @@ def _counts(report: Report, *, dry_run: bool) -> Iterator[tuple[str, str]]:
     yield "refused", str(report.refused)
 
 
-def line_row(access: Access) -> list[str]:
-    """Return the cells for ``LINE_COLUMNS``."""
-    line = access.line
-    shown = to_the_second(rfc3339(line.time_ms))
-    return [shown, access.patient, line.who, line.name, access.role, line.act, line.what, line.purpose, line.outcome]
+def preview(accesses: Sequence[Access], sources: Mapping[str, LogSource], empty: str) -> str:
+    """Write a table of lines as they would be stored, with the times of the hospital that has these sources."""
+    zone = zone_of(zone_name(sources))
+
+    def cells(access: Access) -> list[str]:
+        line = access.line
+        when = time_cell(rfc3339(line.time_ms), zone)
+        return [when, access.patient, line.who, line.name, access.role, line.act, line.what, line.purpose, line.outcome]
+
+    titles = (f"TIME ({zone_title(zone)})", "PATIENT", "WHO", "NAME", "ROLE", "ACT", "WHAT", "PURPOSE", "OUTCOME")
+    return table(titles, map(cells, accesses), empty)
 
 
 # --- Tables of staff, patients and encounters -------------------------------------------------------------------------
@@ -288,9 +296,8 @@ def _source_of_table(config: Config, chosen: dict[str, Any]) -> LogSource:
         raise usage_error(f"config.toml has no source {name!r}", f"its sources: {', '.join(sources) or 'none'}")
     source = sources[name] if name else next(iter(sources.values())) if len(sources) == 1 else LogSource()
     system = chosen["system"] or source.system or config.patient_number_system
-    return replace(
-        source, system=system, zone=source.zone or "UTC", date_order=chosen["date_order"] or source.date_order
-    )
+    zone = source.zone or zone_name(sources) or "UTC"
+    return replace(source, system=system, zone=zone, date_order=chosen["date_order"] or source.date_order)
 
 
 def named_columns(columns: Sequence[str], fields: Mapping[str, str]) -> dict[str, str]:
@@ -308,7 +315,7 @@ def named_columns(columns: Sequence[str], fields: Mapping[str, str]) -> dict[str
 def _read_table(
     files: Sequence[Path], kind: Kind, columns: Sequence[str], source: LogSource, refusals: _Refusals
 ) -> tuple[dict[str, str], dict[str, TableRow], str]:
-    """Return the columns, the rows by their place, and notes on encodings and sheets."""
+    """Return the columns, the rows by their place, and notes on encodings, sheets and missing columns."""
     named = named_columns(columns, kind.titles)
     titles = {field: [named[field]] if field in named else each.split(",") for field, each in kind.titles.items()}
     rows, today = dict[str, TableRow](), datetime.fromtimestamp(time.time(), UTC).date()
@@ -322,6 +329,11 @@ def _read_table(
         if not found.keys() & {*kind.one_of}:
             raise HeaderError(f"no column was recognised for {' or '.join(kind.one_of)}", "use --column FIELD=TITLE")
         used.update(found)
+        notes.extend(
+            f"no column was recognised for {field}, so {result}. If there is one, give --column {field}=TITLE"
+            for field, result in kind.without.items()
+            if field not in found
+        )
         for line, values in read:
             where = ", ".join(filter(None, (name, part.sheet, line)))
             try:

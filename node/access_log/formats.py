@@ -339,6 +339,21 @@ _SPOILED = re.compile(r"[0-9](?:[.,][0-9]+)?[eE]\+[0-9]+|[0-9]+[.,]00?|[0-9]{1,3
 _FILLER = re.compile(r"[-=+:\s]*|(?:#|\(?[0-9]+ (?:rows?|zeilen?)\b|(?:totals?|summe|gesamt)\b).*", re.IGNORECASE)
 """Matches rows that hold no event: empty ones, rules, comments, and counts below the table."""
 _EMPTY_CELLS = frozenset({"-", "--", "null", "(null)", "<null>", "n/a", "#n/a", "\\n"})
+_SHORT_WORDS = {
+    "number": "# no nr nbr num",
+    "date": "dt",
+    "time": "tm",
+    "datetime": "dttm",
+    "patient": "pat pt",
+    "medical": "med",
+    "record": "rec",
+    "employee": "emp empl personnel prsnl",
+    "department": "dept dep",
+    "address": "addr",
+    "admission": "adm admit",
+    "discharge": "disch dsch",
+}
+_IN_FULL = {short: word for word, shorts in _SHORT_WORDS.items() for short in shorts.split()}
 _ACT_WORDS = {
     "read": "read$ reads$ reading view open select display access look lesen anzeige ansicht öffn",
     "create": "create insert add$ added$ new$ anlegen erstell neu$ neuanlage",
@@ -388,17 +403,11 @@ def read_fields(
     Raises:
         FormError: no header has the required fields.
     """
-    head, plain = (
-        list(islice(lines, _HEADER_LINES_MAX)),
-        {field: [*map(_plain_title, each)] for field, each in titles.items()},
-    )
-    tried = []
+    head, tried = list(islice(lines, _HEADER_LINES_MAX)), []
     for start, line in enumerate(head):
         for delimiter in _DELIMITERS:
             header = _split(line[:100_000], delimiter)
-            names = [_plain_title(cell) for cell in header]
-            found = {field: [names.index(name) for name in each if name in names][:1] for field, each in plain.items()}
-            places = {field: at for field, at in found.items() if at}
+            places = _places_in(header, titles)
             if places.keys() >= {*required} and len(places) > 1:
                 rows = _rows(chain(head[start + 1 :], lines), delimiter, start + 2, len(header))
                 columns = {field: clean(header[at]) for field, (at,) in places.items()}
@@ -408,6 +417,23 @@ def read_fields(
     missing = ", ".join(field for field in required if field not in fields) or "anything else"
     detail = f"no column was recognised for {missing}; the header has {clean(', '.join(header), 600) or 'nothing'}"
     raise HeaderError(detail, f"name the columns with --column FIELD=TITLE; the fields are {', '.join(titles)}")
+
+
+def _places_in(header: Sequence[str], titles: Mapping[str, Sequence[str]]) -> _Places:
+    """Return the column of each field that has one. Abbreviations count only if no title fits as it is."""
+    places = dict[str, list[int]]()
+    for spelling in (_plain_title, _title_in_full):
+        names = [*map(spelling, header)]
+        for field, wanted in titles.items():
+            if found := [names.index(name) for name in map(spelling, wanted) if name in names]:
+                places.setdefault(field, found[:1])
+    return {field: places[field] for field in titles if field in places}
+
+
+def _title_in_full(title: str) -> str:
+    words = re.findall(r"[^\W_]+|#", title.casefold())
+    # "No." alone may only count the rows.
+    return "".join(_IN_FULL.get(word, word) if len(words) > 1 else word for word in words)
 
 
 def is_spoiled(number: str) -> bool:
@@ -551,6 +577,7 @@ def _act_of_word(stated: str) -> str:
 
 _NUMBER = "mrn,patient mrn,pat mrn id,medical record number,patient number,patient no,patient id,pat id,pid,patient"
 _NUMBER += ",patientennummer,patienten nr,patienten id,pat nr"
+_OWN_NUMBER = f"{_NUMBER},employee mrn"
 _PERSON = {
     "given": "given,given name,given names,first name,forename,first,vorname,vornamen",
     "family": "family,family name,last name,surname,last,nachname,familienname",
@@ -562,14 +589,15 @@ _PERSON = {
     "town": "town,city,ort,wohnort,stadt",
 }
 _DEPARTMENT = "department,dept,department name,department id,ward,unit,abteilung,fachabteilung,station"
+_DEPARTMENT += ",home department,nursing unit,nurse unit,organisationseinheit"
 _USER = "user id,user,user name,login,account,benutzer,benutzername,kennung"
 _STAFF_NUMBER = "staff id,employee id,employee number,personalnummer,personal nr"
 _ENCOUNTER = {
     "patient": _NUMBER,
     "start": "start,start date,admitted,admission,admission date,admit date,from,contact date,date,aufnahme"
-    ",aufnahmedatum,beginn,von,datum",
+    ",aufnahmedatum,beginn,von,datum,admission date time,start date time",
     "end": "end,end date,stop,discharged,discharge,discharge date,until,to,entlassung,entlassdatum,entlassungsdatum"
-    ",ende,bis",
+    ",ende,bis,discharge date time,end date time",
     "department": _DEPARTMENT,
     "staff": f"staff,{_USER},{_STAFF_NUMBER},provider id,provider,attending,practitioner,behandler",
 }
@@ -597,13 +625,14 @@ TableRow = Employee | ListedPatient | Encounter
 class Kind(NamedTuple):
     """A kind of table: the possible titles of each field, the required fields, and how a row is read.
 
-    The table also needs a column for one of the fields in ``one_of``.
+    The table also needs a column for one of the fields in ``one_of``. ``without`` says what a missing one changes.
     """
 
     titles: Mapping[str, str]
     required: tuple[str, ...]
     one_of: tuple[str, ...]
     read: Callable[[Cells, LogSource, date], TableRow]
+    without: Mapping[str, str]
 
 
 def _employee(values: Cells, source: LogSource, today: date) -> Employee:
@@ -647,6 +676,8 @@ def _number(values: Cells, field: str, source: LogSource) -> str:
 def _time(text: str, source: LogSource, field: str, clock: str) -> int:
     if _SPREADSHEET_DAY.fullmatch(text):
         text = _spreadsheet_day(text)
+    elif re.fullmatch(r"[0-9]{5}[.,][0-9]+", text):
+        text += "0000"  # An access needs its seconds, but a stay may have a rounded time.
     return read_time(text if _HAS_CLOCK.fullmatch(text) else f"{text} {clock}", source, field)[0]
 
 
@@ -679,13 +710,20 @@ def _born(text: str, source: LogSource, today: date) -> str:
 
 KINDS = {
     "staff": Kind(
-        {"id": f"{_USER},{_STAFF_NUMBER},id", **_PERSON, "department": _DEPARTMENT, "patient": _NUMBER},
+        {"id": f"{_USER},{_STAFF_NUMBER},id", **_PERSON, "department": _DEPARTMENT, "patient": _OWN_NUMBER},
         ("id",),
         ("family", "name", "department"),
         _employee,
+        {"department": "no department's encounters explain a look"},
     ),
     "patients": Kind(
-        {"number": f"{_NUMBER},number,nummer,id", **_PERSON}, ("number",), ("family", "name"), _listed_patient
+        {"number": f"{_NUMBER},number,nummer,id", **_PERSON}, ("number",), ("family", "name"), _listed_patient, {}
     ),
-    "encounters": Kind(_ENCOUNTER, ("patient", "start"), ("department", "staff"), _encounter),
+    "encounters": Kind(
+        _ENCOUNTER,
+        ("patient", "start"),
+        ("department", "staff"),
+        _encounter,
+        {"end": "each row counts as a visit of one day"},
+    ),
 }
