@@ -189,9 +189,13 @@ class ServiceDepartment(Struct, kw_only=True):
 
 
 class OfficerCases(Struct, kw_only=True):
-    """The cases of a list: the open ones first, by weight. ``gaps`` counts the visits for which data was missing."""
+    """The cases of a list: the open ones first, by weight. ``gaps`` counts the visits for which data was missing.
+
+    While ``changes`` equals that of ``InboxCounts``, a new list would have the same looks.
+    """
 
     list_id: str
+    changes: int
     scope: ListScope
     zone: str | None
     visits: int
@@ -202,6 +206,14 @@ class OfficerCases(Struct, kw_only=True):
     services: list[ServiceDepartment]
     coverage: list[SourceDays]
     gaps: dict[str, int]
+
+
+class InboxCounts(Struct, kw_only=True):
+    """The emergencies to judge, the open complaints, and the ``changes`` of log and tables since the node started."""
+
+    emergencies: int
+    complaints: int
+    changes: int
 
 
 class ActingOfficer(Struct, kw_only=True):

@@ -28,6 +28,7 @@ from caretrace.answers.officer import (
     ComplaintNote,
     FoundAccounts,
     FoundPatients,
+    InboxCounts,
     KindCount,
     KnownPatient,
     ListScope,
@@ -105,8 +106,10 @@ from node.api.routes import (
 )
 from node.api.services import Services
 from node.api.trail import AskedPeriod
+from node.contracts.entries import MEMBERS
 from node.fhir.people import birth_dates
 from node.member.threads import in_thread
+from node.views.emergency import list_cases
 from node.views.rendering import show_time_ms
 
 AFFECTED_MAX = 100_000
@@ -415,6 +418,23 @@ class OfficerRoutes:
             looks=looks,
         )
 
+    @route("GET /v1/officer/inbox", reveals=Reveals.NETWORK, offices=[OFFICER])
+    async def inbox(self) -> InboxCounts:
+        """How much waits for the officer. It names nobody, so a page can ask often, and the node notes no look."""
+        return await in_thread(self._counts, reads_only=True)
+
+    def _counts(self) -> InboxCounts:
+        ledger, member = self._services.ledger, self._services.custodian.member
+        state, entry = ledger.state, MEMBERS.get(ledger.state, member)
+        emergencies, before = 0, None
+        while entry:
+            page = list_cases(state, entry.organisation_key, ledger.head.header.time_ms, before=before, is_open=True)
+            emergencies += sum(member in each.reviewers for each in page.cases)
+            if (before := page.next) is None:
+                break
+        changes = self._inquiry.additions + self._inquiry.removals
+        return InboxCounts(emergencies=emergencies, complaints=len(self._log.open_complaints()), changes=changes)
+
     @route("POST /v1/officer/cases", reveals=Reveals.TRAIL, offices=[OFFICER], body=JSON.of(CasesQuestion))
     async def cases(self, request: Request) -> OfficerCases:
         """The cases among the accesses of a period, or among those since the last review. Each says why it is one."""
@@ -436,6 +456,7 @@ class OfficerRoutes:
         listed = sum(len(each.looks) for each in cases)
         return OfficerCases(
             list_id=self._reviews.note("cases", Note(officer, scope=scope, listed=listed, gaps=tally.gaps)),
+            changes=made.additions + made.removals,
             scope=msgspec.structs.replace(_show_scope(scope), listed=show_time_ms(made.time_ms)),
             zone=self._zone_name or None,
             visits=tally.visits,

@@ -87,16 +87,20 @@ def test_the_log_is_read_again_only_for_new_lines_and_never_shows_a_forgotten_pa
     case = next(each for each in before["cases"] if each["reasons"] == ["street", "no-treatment"])
     patient = case["looks"][0]["patient"]
 
-    def seen_list() -> str:
-        asked = {"list_id": before["list_id"], "by": "Ruth"}
+    def request(method: str, name: str, asked: object = None) -> httpx.Response:
         with httpx.Client(transport=httpx.HTTPTransport(uds=str(network.folder / "north/run/node.sock"))) as node:
-            return node.post("http://node/v1/officer/cases", json=asked).raise_for_status().text
+            return node.request(method, f"http://node/v1/officer/{name}", json=asked).raise_for_status()
+
+    def seen_list() -> str:
+        return request("POST", "cases", {"list_id": before["list_id"], "by": "Ruth"}).text
 
     ask(network, "review", "--unclear", case["case"], "to be asked", "--keep-open", "--by", "Ruth")
     assert (cases_of(network)["open"], readings) == (before["open"] - 1, [])
+    assert request("GET", "inbox").json()["changes"] == before["changes"]
 
     (late := network.folder / "late.csv").write_text(f"{HEADER}{hospital.rows[0][0]},1,u1,Late,Chart\n")
     network.ask("audit", "import", str(late), "--node", "north")
+    assert request("GET", "inbox").json()["changes"] > before["changes"]
     assert (patient["name"] in seen_list(), readings) == (True, [])
     assert (cases_of(network)["visits"], readings) == (before["visits"] + 1, [1])
 

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import httpx
 import pytest
 
 from tests.cli.test_logs_of_other_systems import MRN
@@ -57,6 +58,7 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
     patient = read_in_an_emergency(network)
     proposal = propose(network)
     prove_two_votes(network.folder, "west", "north")
+    assert [emergencies_to_judge(network, each) for each in ("north", "south")] == [1, 0]
     with staff_pages(network, "north") as officer:
         officer.press("[data-task=emergency] a")
         officer.see("[data-case]", SAID)
@@ -94,6 +96,12 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
         watch_the_network(officer, proposal, registration["height"])
     (case,) = network.ask("access", "cases", "--patient", patient, "--node", "north")["cases"]
     assert (case["status"], case["reviewer"]) == ("justified", "north")
+
+
+def emergencies_to_judge(network: RunningNetwork, node: str) -> int:
+    network.settle()
+    with httpx.Client(transport=httpx.HTTPTransport(uds=str(network.folder / node / "run/node.sock"))) as client:
+        return client.get("http://node/v1/officer/inbox", timeout=PATIENCE_S).json()["emergencies"]
 
 
 def watch_the_network(operator: Browser, proposal: str, height: int) -> None:
@@ -159,7 +167,6 @@ def import_a_day(network: RunningNetwork, folder: Path) -> None:
     for kind in ("staff", "patients", "encounters"):
         network.ask("officer", "import", kind, str(folder / f"{kind}.csv"), *south)
     network.ask("audit", "import", log, *south)
-    network.ask("officer", "complaint", "B-17", "5000003", "--note", "suspects a neighbour", *south)
 
 
 def mark_a_line_and_its_delivery(officer: Browser) -> None:
@@ -185,7 +192,11 @@ def test_an_officer_works_through_the_inbox(network: RunningNetwork, tmp_path: P
     import_a_day(network, tmp_path)
     with staff_pages(network, "south") as officer:
         officer.see("#inbox [data-task=employee]", "Same address")
+        network.ask("officer", "complaint", "B-17", "5000003", "--note", "suspects a neighbour", "--node", "south")
+        officer.run("const now = Date.now; Date.now = () => now() + 15000")
+        officer.see("#news", "The complaints have changed")
         check(officer)
+        officer.press("#news button")
         officer.press("[data-task=complaint] button")
         officer.see("#said", "B-17 is marked as answered")
         officer.press("[data-task=many-people] a")
@@ -205,6 +216,10 @@ def test_an_officer_works_through_the_inbox(network: RunningNetwork, tmp_path: P
         officer.see("[data-task=many-people]", f"1 of {rows}")
         check(officer)
         mark_a_line_and_its_delivery(officer)
+        officer.press("main a", "Reviews")
+        officer.see(".verdicts summary", f"Not justified: {rows - 1}")
+        officer.run("dispatchEvent(new Event('beforeprint'))")
+        officer.see(".verdicts li", "curiosity")
 
     (review,) = network.ask("officer", "reviews", "--node", "south")["reviews"]
     assert [each["reason"] for each in review["findings"]] == ["curiosity"] * (rows - 1)

@@ -12,6 +12,8 @@ await loadWords('en', true);
 await loadWordsOf('officer');
 const { html } = await load('pages/template.js');
 const { chosenIn, table, when } = await load('pages/staff/table.js');
+const { lacksOf } = await load('pages/staff/coverage.js');
+const { why } = await load('pages/staff/case_words.js');
 const { scaleOf } = await load('js/timeline.js');
 
 const NAMES = ['Ward 10', 'Ärzte', 'Ward 9', 'Zoll', 'Ward 2', 'Billing'];
@@ -66,4 +68,19 @@ test('a patient is headed by the hospital\'s number alone, and reads count their
   assert.equal(page.querySelector('#found h2').textContent, 'Pia Weiss, no. 2196060');
   assert.match(page.querySelector('#list tbody').textContent, /CareTrace: 128 laboratory results\s+77/);
   assert.equal(page.querySelector('#list tbody a').getAttribute('href'), '#block/77');
+});
+
+test('a source lacks its gaps, and also the days after it has stopped', () => {
+  const whole = { source: 'ehr', first: '2026-11-01', last: '2026-11-09', missing_days: 0, missing: [] };
+  const gapped = { ...whole, missing_days: 3, missing: [['2026-11-02', '2026-11-02'], ['2026-11-04', '2026-11-05']] };
+
+  assert.deepEqual(lacksOf(whole, Date.parse('2026-11-11T08:00')), []);
+  assert.deepEqual(lacksOf(gapped, Date.parse('2026-11-12T08:00')), [
+    '3 days are missing from ehr: 2 Nov 2026; 4 Nov 2026 – 5 Nov 2026.', 'ehr has no entry after 9 Nov 2026.']);
+});
+
+test('a case says where the people are that it counts and does not list', () => {
+  const crowd = { kind: 'many-people', reasons: [], count: 23, usual: 0, people: 22, patients: 1 };
+
+  assert.match(drawn(why(crowd)).textContent, /23 people, where 0 is usual\. In other cases: 1\./);
 });

@@ -1,6 +1,7 @@
 // Whose data some people or programs have reached: the facts for the notice of a breach, to print and as a table.
 import { number, stated, time, words } from '../../words/words.js';
 import { h, nothing, save } from '../view.js';
+import { lacksOf } from './coverage.js';
 import {
   accountForms, accountWords, askNode, cut, facts, field, heading, kindWords, patientWords, periodOf, printButton, scopeWords, showIn,
 } from './officer.js';
@@ -35,14 +36,16 @@ export function show(here) {
 
 function report(found) {
   const { patients } = found;
+  const lacks = found.coverage.flatMap((each) => lacksOf(each));
   const rows = patients.slice(0, ROWS_MAX).map((each) => ({ cells: [
     patientWords(each), when(each.first, () => [...new Set([each.first, each.last].map(stated))].join(' – ')),
     [kindWords(each.kinds), words('officer.accesses', { count: each.accesses }), each.explained && words('breach.explained')].filter(Boolean).join(' · '),
   ] }));
   return [
     h('p', { class: 'card alarm', id: 'deadline' }, h('strong', {}, words(found.is_overdue ? 'breach.overdue' : 'breach.due', { time: time(found.deadline) }))),
+    lacks.length > 0 && h('p', { class: 'card', id: 'lacks' }, lacks.join(' ')),
     facts([
-      [words('network.member'), [found.hospital, found.contact].filter(Boolean).join(', ')], [words('breach.made'), time(found.time)],
+      [words('breach.hospital'), [found.hospital, found.contact].filter(Boolean).join(', ')], [words('breach.made'), time(found.time)],
       [words('breach.noticed'), time(found.noticed)], [words('officer.accounts'), found.accounts.map(accountWords).join('; ')],
       [words('officer.lines'), scopeWords(found.scope)],
       [words('breach.size'), words('breach.counts', {

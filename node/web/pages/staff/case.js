@@ -4,7 +4,7 @@ import { scaleOf } from '../../js/timeline.js';
 import { locale, number, stated, time, words } from '../../words/words.js';
 import { html, omitted, svg } from '../template.js';
 import { choice, doing, say } from '../view.js';
-import { named, patientCell, personOf, tags, whoOf, whomOf, why } from './case_words.js';
+import { named, otherZone, patientCell, personOf, tags, whoOf, whomOf, why } from './case_words.js';
 import { askNode, field, patientWords, visitWords } from './officer.js';
 import { chosenIn, table, when } from './table.js';
 
@@ -43,7 +43,7 @@ export async function showCase(here, listId, name) {
     <p class="no-print"><a href="#inbox/${list.list_id}">${words('case.back')}</a></p>
     <div class="tight">
       <h1>${words('unusual.look', { who: found.people > 1 ? whoOf(found) : `${personOf(first)} (${first.department})`, patient: whomOf(found) })}</h1>
-      <div>${why(found)}</div>
+      <div>${why(found)}</div>${otherZone(list.zone)}
     </div>
     <form id="case" @submit=${sign}>
       <div class="stack">
@@ -62,8 +62,10 @@ export async function showCase(here, listId, name) {
 }
 
 /** @param {import('../../js/timeline.js').Stay} stay */
-const stayWords = ({ start, end, department, staff }) =>
-  words(end ? 'case.stay' : 'case.openStay', { who: department || staff, start: stated(start), end: end && stated(end) });
+function stayWords({ start, end, department, staff }) {
+  const places = { who: department || staff, start: stated(start), end: end && stated(end) };
+  return words(!end ? 'case.openStay' : places.start === places.end ? 'case.visit' : 'case.stay', places);
+}
 
 /** @param {Look} look */
 const staysOf = ({ stays }) => (stays.length ? stays.map(stayWords).join('; ') : words('case.noStay'));
@@ -106,7 +108,7 @@ function timeline(looks) {
   const short = new Intl.DateTimeFormat(locale(), { day: 'numeric', month: 'short' });
   const lane = (/** @type {Look[]} */ own) => {
     const bands = scale.bandsOf(own.flatMap(({ stays }) => stays));
-    return html`<p>${patientWords(own[0].patient)} <span class="soft">${staysOf(own[0])}</span></p>
+    return html`<p>${patientWords(own[0].patient)}<br><span class="soft">${staysOf(own[0])}</span></p>
       <svg class="looks" height=${bands.length * BAND_PX + 22} aria-hidden="true">
         ${scale.nights.map(({ from, width }) => svg`<rect class="night" x="${from}%" width="${width}%" height="100%"/>`)}
         ${bands.map(({ stay, from, width }, at) => svg`<svg x="${from}%" width="${width}%" y=${at * BAND_PX + 2} height="20">

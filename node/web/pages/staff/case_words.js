@@ -39,5 +39,22 @@ export const tags = (reasons) => reasons.map((reason) => html`<span class=${GRAV
   hasWords(`unusually.${reason}`) ? words(`unusually.${reason}`) : reason}</span> `);
 
 /** @param {Case} found */
-export const why = ({ kind, reasons, count, usual }) =>
-  named(tags(reasons), count && words(`why.${kind}`, { count: number(count), usual: number(usual) }));
+export function why({ kind, reasons, count, usual, people, patients }) {
+  if (!count) return tags(reasons);
+  // A look with a graver reason is counted here, and listed in its own case.
+  const elsewhere = count - (kind === 'many-people' ? people : patients);
+  return named(tags(reasons), [words(`why.${kind}`, { count: number(count), usual: number(usual) }),
+    ...elsewhere > 0 ? [words('why.elsewhere', { count: number(elsewhere) })] : []].join(' '));
+}
+
+/**
+ * The pages show the browser's times, and the node judges days and nights by the hospital's. Say so if they differ.
+ * @param {string | null} zone
+ */
+export function otherZone(zone) {
+  const [now, own] = [new Date(), Intl.DateTimeFormat().resolvedOptions().timeZone];
+  const clock = (/** @type {string} */ timeZone) => now.toLocaleString('en', { timeZone });
+  // A browser may not know a new zone.
+  const differs = () => { try { return clock(zone ?? own) !== clock(own); } catch { return true; } };
+  return differs() ? html`<p class="soft" id="other-zone">${words('officer.otherZone', { own, zone })}</p>` : omitted;
+}

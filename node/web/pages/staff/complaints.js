@@ -2,10 +2,11 @@
 import { foldOf, personKey, withMarks, withSameReads } from '../../js/looks.js';
 import { get } from '../../js/node.js';
 import { day, stated, time, words } from '../../words/words.js';
-import { checkLogs, deedOf, findings, forgedCard, missingDays, staffMember } from '../looks.js';
+import { checkLogs, deedOf, findings, forgedCard, staffMember } from '../looks.js';
 import { counted, hasRead } from '../names.js';
 import { doing, h, nothing, say, several } from '../view.js';
 import { named } from './case_words.js';
+import { lacksOf } from './coverage.js';
 import { lineMarks } from './mistakes.js';
 import { askNode, field, heading, patientWords, printButton, showIn } from './officer.js';
 import { blockLink, table, when } from './table.js';
@@ -56,7 +57,7 @@ async function showPatient(here, place, patient, isForPatient = false) {
     !isForPatient && patient.complaints.map((each) => h('p', { class: 'complaint' },
       words('complaints.one', { number: each.number, day: day(each.time), by: each.by }), ' ', each.note)),
     line !== '' && h('p', {}, words('complaints.onlyLine', { line })),
-    h('div', { id: 'list' }, rows.length ? table(titles.slice(0, patient.did ? 4 : 3), rows) : nothing(words('complaints.none'))),
+    h('div', { id: 'list' }, rows.length ? table(titles.slice(0, rows.some(({ cells }) => cells[3]) ? 4 : 3), rows) : nothing(words('complaints.none'))),
     coverage(here, list).map((sentence) => h('p', { class: 'soft' }, sentence)), sealsOf(here, patient, list),
     h('p', { class: 'row' }, printButton(), h('button', { id: 'for-patient', onclick: doing(() => showPatient(here, place, patient, !isForPatient)) },
       words(isForPatient ? 'complaints.forOfficer' : 'complaints.forPatient')),
@@ -134,6 +135,6 @@ function coverage({ names }, { logs, patients, history_from: historyFrom, time: 
   });
   return [
     words(patients.length ? 'complaints.ledger' : 'complaints.noKey', { time: time(now) }), historyFrom > 1 && words('seen.newer'),
-    ...new Set([...ofLogs, ...logs.flatMap(({ sources }) => missingDays(sources))]),
+    ...new Set([...ofLogs, ...logs.flatMap(({ sources = [] }) => sources.flatMap((each) => lacksOf(each)))]),
   ].filter(Boolean);
 }

@@ -1,14 +1,14 @@
 // Which days each source of the access log has delivered, and the imported files.
 import { number, stated, words } from '../../words/words.js';
-import { missingDays } from '../looks.js';
 import { html, omitted } from '../template.js';
 import { icon } from '../view.js';
+import { lacksOf } from './coverage.js';
 import { markingForm } from './mistakes.js';
 import { askNode, heading } from './officer.js';
 import { table, when } from './table.js';
 
 /**
- * @typedef {{ source: string, first: string, last: string, missing_days: number }} SourceDays
+ * @typedef {import('./coverage.js').SourceDays} SourceDays
  * @typedef {{ delivery: string, source: string, file: string, time: string, lines: number, first: string | null,
  *   last: string | null, is_mistaken: boolean }} Delivery
  */
@@ -31,9 +31,10 @@ export async function show(here) {
 /** @param {SourceDays} days */
 function sourceLine(days) {
   const places = { source: days.source, first: stated(days.first), last: stated(days.last) };
-  return days.missing_days
-    ? html`<p class="card alarm" data-source=${days.source}>${words('deliveries.period', places)} ${missingDays([days])}</p>`
-    : html`<p class="kind" data-source=${days.source}>${icon('check')}${words('deliveries.whole', places)}</p>`;
+  const [period, lacks] = [words(days.missing_days ? 'deliveries.period' : 'deliveries.whole', places), lacksOf(days)];
+  return lacks.length
+    ? html`<p class="card alarm" data-source=${days.source}>${period} ${lacks.join(' ')}</p>`
+    : html`<p class="kind" data-source=${days.source}>${icon('check')}${period}</p>`;
 }
 
 /** @param {Delivery} each */

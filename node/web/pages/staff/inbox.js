@@ -1,12 +1,13 @@
 // The privacy officer's inbox: emergencies, complaints and cases, with their deadlines.
 // #inbox has the cases since the last review, #inbox/7 those of some days, #inbox/LIST a list again, and #inbox/LIST-CASE one case.
-import { getAll } from '../../js/node.js';
+import { get, getAll } from '../../js/node.js';
 import { number, stated, time, words } from '../../words/words.js';
-import { missingDays } from '../looks.js';
+import { live } from '../live.js';
 import { html, omitted } from '../template.js';
 import { doing, icon, say } from '../view.js';
 import { showCase } from './case.js';
-import { named, patientCell, whoOf, whomOf, why } from './case_words.js';
+import { named, otherZone, patientCell, whoOf, whomOf, why } from './case_words.js';
+import { lacksOf } from './coverage.js';
 import { askNode, field, gapLines, scopeWords } from './officer.js';
 import { table, when } from './table.js';
 
@@ -16,6 +17,7 @@ import { table, when } from './table.js';
  */
 
 const CASES_SHOWN = 200;
+const ASKED_EVERY_S = 15;
 const DAYS = ['', '1', '7', '30'];
 
 /** @param {any} here */
@@ -40,7 +42,8 @@ export async function show(here) {
     <div class="row spread"><h1>${words('page.inbox')}</h1>${periods(found.scope.is_pending ? '' : days || null)}</div>
     <dl class="tiles">${Object.entries(counts).map(([kind, count]) => html`
       <div class=${kind === 'late' && count ? 'card alarm' : 'card'}><dt>${words(`tile.${kind}`)}</dt><dd>${number(count)}</dd></div>`)}</dl>
-    ${gaps(found)}
+    ${await news(here, { ...counts, changes: found.changes }, days)}
+    ${gaps(found)}${otherZone(found.zone)}
     ${tasks.length ? taskTable('inbox', tasks, html`<span class="soft">${words('inbox.lead')}</span>`) : html`<p class="none">${words('inbox.none')}</p>`}
     ${shown < waiting ? html`<p class="soft">${words('officer.cut', { shown: number(shown), total: number(waiting) })}</p>` : omitted}
     <div>
@@ -50,6 +53,25 @@ export async function show(here) {
     </div>
     ${closing(here, found)}
   </div>`;
+}
+
+/**
+ * Says what has changed since this page was shown. The list stays until the officer asks for a new one: a review signs
+ * the list that they have seen, and the node notes each list as a look at its patients.
+ * @param {any} here
+ * @param {Record<string, number>} shown
+ * @param {string} days
+ */
+function news(here, shown, days) {
+  // The first answer is the page itself.
+  const load = async (/** @type {Record<string, number> | undefined} */ last) => (last ? get(here.me, '/v1/officer/inbox') : shown);
+  const update = doing(() => here.go('inbox', days));
+  return live(load, ({ data, error, ageS }) => {
+    const changed = ['emergencies', 'complaints', 'changes'].filter((each) => data[each] !== shown[each]);
+    const sentences = error || ageS > 3 * ASKED_EVERY_S ? [words('inbox.silent')] : changed.map((each) => words(`news.${each}`));
+    return html`<div id="news" class="no-print" role="status">${sentences.length ? html`<p class="card row spread">
+      <span>${sentences.join(' ')}</span><button @click=${update}>${words('inbox.update')}</button></p>` : omitted}</div>`;
+  }, ASKED_EVERY_S * 1000);
 }
 
 /**
@@ -138,7 +160,7 @@ const taskTable = (id, tasks, tools) => html`<div id=${id}>${table(
  * @param {any} found
  */
 function gaps(found) {
-  const [days, checks] = [missingDays(found.coverage), gapLines(found.gaps)];
+  const [days, checks] = [found.coverage.flatMap((/** @type {any} */ each) => lacksOf(each)), gapLines(found.gaps)];
   return !days.length && !checks.length ? omitted : html`<ul class="card lines" id="gaps">
     ${days.map((/** @type {string} */ each) => html`<li><span>${each} <a href="#deliveries">${words('page.deliveries')}</a></span></li>`)}${checks}</ul>`;
 }

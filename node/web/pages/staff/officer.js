@@ -18,7 +18,7 @@ export const heading = (page, text) => [
 export const field = (name, label, attributes = {}) =>
   h('label', { class: 'field' }, label, h('input', { name, autocomplete: 'off', maxlength: 500, ...attributes }));
 export const facts = (pairs) =>
-  h('dl', { class: 'facts' }, pairs.filter(([, value]) => value).map(([name, value]) => [h('dt', {}, name), h('dd', {}, value)]));
+  h('dl', { class: 'facts side-by-side' }, pairs.filter(([, value]) => value).map(([name, value]) => [h('dt', {}, name), h('dd', {}, value)]));
 export const printButton = () => h('button', { type: 'button', onclick: () => print() }, words('disclosures.print'));
 
 /** Show something in a place, and take the keyboard and screen readers there. */

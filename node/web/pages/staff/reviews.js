@@ -3,6 +3,22 @@ import { day, time, words } from '../../words/words.js';
 import { h, nothing, part, rows } from '../view.js';
 import { accountWords, askNode, cut, facts, gapLines, heading, patientWords, printButton, scopeWords } from './officer.js';
 
+const FOLDED_FROM = 6;
+
+// A printout is evidence, so it has every verdict.
+addEventListener('beforeprint', () => { for (const each of document.querySelectorAll('details.verdicts')) each.open = true; });
+
+/** A review's list of verdicts. A long one is folded, and says how many there are of each kind. */
+function verdicts(findings) {
+  const list = h('ul', { class: 'lines' }, findings.map((each) => h('li', {},
+    h('span', {}, words('unusual.look', { who: accountWords(each.account), patient: patientWords(each.patient) }), h('br'),
+      h('strong', {}, words(`judged.${each.verdict}`)), ': ', each.reason),
+    h('span', { class: 'soft' }, day(each.first)))));
+  const kinds = [...new Set(findings.map(({ verdict }) => verdict))];
+  const counts = kinds.map((kind) => `${words(`judged.${kind}`)}: ${findings.filter(({ verdict }) => verdict === kind).length}`);
+  return findings.length < FOLDED_FROM ? list : h('details', { class: 'verdicts' }, h('summary', {}, counts.join(' · ')), list);
+}
+
 export async function show(here) {
   const found = await askNode(here, 'reviews', { limit: 30 });
   const signed = await askNode(here, 'signatures', { limit: 500 });
@@ -39,9 +55,7 @@ function card(review) {
       [words('reviews.ledger'), review.sealed_in === null ? words('reviews.unsealed') : words('reviews.sealed', { seal: review.sealed_in })],
       [words('reviews.digest'), h('span', { class: 'code' }, review.digest.replace(/.{8}/g, '$& '))],
     ]),
-    officer && h('ul', { class: 'lines' }, gapLines(review.gaps), review.findings.map((each) => h('li', {},
-      h('span', {}, words('unusual.look', { who: accountWords(each.account), patient: patientWords(each.patient) }), h('br'),
-        h('strong', {}, words(`judged.${each.verdict}`)), ': ', each.reason),
-      h('span', { class: 'soft' }, day(each.first))))),
+    officer && Object.keys(review.gaps).length > 0 && h('ul', { class: 'lines' }, gapLines(review.gaps)),
+    review.findings.length > 0 && verdicts(review.findings),
     review.forgotten > 0 && h('p', { class: 'soft' }, words('reviews.forgotten', { count: review.forgotten })));
 }
