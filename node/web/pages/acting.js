@@ -24,5 +24,6 @@ function card(here, { patient, member, scopes, until, requests }) {
       h('p', { class: 'soft' }, names.hospital(member), h('br'), may(scopes.map((scope) => words(`theirs.${scope}`)), until)),
       requests > 0 && h('p', { class: 'kind' }, icon('alert'), words('acting.requests', { count: requests }))),
     h('div', { class: 'row' }, h('button', { class: 'act-for', onclick: open }, words('acting.open'))),
-    naming(here, patient));
+    // A name from the hospital would be shown in place of the one given here.
+    !names.hasPatient(patient) && naming(here, patient));
 }

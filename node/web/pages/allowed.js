@@ -49,7 +49,7 @@ async function openEmergencies({ me, names, patient, offers }) {
   const open = cases.filter(({ permits, until }) => permits && Date.parse(until) > nowS() * 1000);
   names.learn(open);
   return open.map(({ practitioner, until }) => h('section', { class: 'card alarm tight open-emergency' },
-    h('p', {}, h('strong', {}, names.person(practitioner).name)), h('p', {}, words('stop.emergency', { time: time(until) })),
+    h('p', {}, wordsWith('ways.inEmergency', { who: h('strong', {}, names.person(practitioner).name), time: time(until) })),
     h('p', {}, h('a', { href: '#seen' }, words('ways.emergency')))));
 }
 

@@ -13,6 +13,7 @@ import { icon } from './view.js';
 
 const PEOPLE_SHOWN = 4;
 const OTHERS_NAMED = 12;
+const OPENED_NOTHING = ['listed', 'office'];
 const READERS_SHOWN = 6;
 const RECORDS_ASKED = 50;
 
@@ -23,17 +24,18 @@ export async function show(here) {
   const [person, loading] = [get(me, `/v1/people/${patient}`), loadWeek(here, status)];
   // The emergencies and the people of the week must be shown also if one of the other parts fails.
   const failed = () => html`<p class="soft not-loaded">${words('home.notLoaded')}</p>`;
-  const [week, about, requests, records, readers] = await Promise.all([
+  const [week, about, requests, forOthers, records, readers] = await Promise.all([
     loading, person,
     offers('allowed') && status.protocol.version >= 2 ? requestLines(here).catch(() => [task('requests', '#allowed', words('home.noRequests'))]) : [],
+    patient === me.did ? familyTasks(here).catch(() => [task('family-requests', '#acting', words('home.noFamily'))]) : [],
     newRecords(here).catch(failed), offers('allowed') ? readerList(here, person, loading).catch(failed) : null,
     names.hasPatient(patient) || names.lookPatients([patient]).catch(() => null), // Without a name, the page has its title.
   ]);
-  const tasks = [...patient === me.did ? ownTasks(about) : [], ...requests];
+  const tasks = [...patient === me.did ? ownTasks(about) : [], ...requests, ...forOthers];
   const recent = week.lines.filter(({ time }) => Date.parse(time) > nowS() * 1000 - RECENT_MS);
   const [emergencies, notices] = await Promise.all([Promise.all(week.emergencies.filter(isRecent).map((each) => emergencyCard(here, each))), noticesOf(here, recent)]);
   return html`
-    <h1>${names.nameOfPatient(patient) || (patient === me.did && me.name) || words('home.title')}</h1>
+    <h1>${names.patientName(patient) || (patient === me.did && me.name) || words('home.title')}</h1>
     <div class="home">
       ${tasks.length ? html`<section id="tasks" class="tasks"><h2 class="heard">${words('home.tasks')}</h2><ul>${tasks}</ul></section>` : omitted}
       <section id="week">
@@ -60,7 +62,8 @@ const part = (id, title, content, href, label) => html`
   <section class="card tight" id=${id}><h2>${title}</h2>${content}<a class="onward" href=${href}>${label}</a></section>`;
 
 /**
- * The newest people of the week, and the names of the others. An emergency in which nothing was read has its own card instead.
+ * The newest people of the week, and the names of the others. Those who opened nothing come last.
+ * An emergency in which nothing was read has its own card instead.
  * @param {any} here
  * @param {Awaited<ReturnType<typeof loadWeek>>['people']} people
  */
@@ -78,8 +81,9 @@ function peopleCard({ names }, people) {
       </li>`;
   }
   const link = html`<a class="onward" id="all-activity" href="#seen">${words('home.toActivity')}</a>`;
-  const others = people.slice(PEOPLE_SHOWN).map(({ newest }) => personOf(names, newest).name);
-  return !people.length ? link : html`<div class="card"><ul class="lookers">${people.slice(0, PEOPLE_SHOWN).map(row)}</ul>
+  const sorted = [...people].sort((a, b) => Number(OPENED_NOTHING.includes(a.came)) - Number(OPENED_NOTHING.includes(b.came)));
+  const others = sorted.slice(PEOPLE_SHOWN).map(({ newest }) => personOf(names, newest).name);
+  return !people.length ? link : html`<div class="card"><ul class="lookers">${sorted.slice(0, PEOPLE_SHOWN).map(row)}</ul>
     ${others.length ? html`<p class="also">${words('home.others', { names: listed(firstOf(others, OTHERS_NAMED)) })}</p>` : omitted}${link}</div>`;
 }
 
@@ -122,6 +126,18 @@ async function requestLines({ me, names, patient }) {
   names.learn(requests.map((each) => ({ ...each, actor: each.practitioner })));
   return requests.slice(0, 1).map(({ practitioner }) =>
     task('requests', '#allowed', wordsWith('home.asks', { who: html`<strong>${names.person(practitioner).name}</strong>`, count: requests.length })));
+}
+
+/**
+ * A line for each child or other person whose requests wait for the signed-in patient.
+ * @param {any} here
+ */
+async function familyTasks({ me, names }) {
+  const family = await getAll(me, `/v1/people/${me.did}/represented`, {}, 'patients', 'after');
+  const waiting = family.filter(({ requests, until }) => requests > 0 && Date.parse(until) > nowS() * 1000);
+  await names.lookPatients(waiting.map(({ patient }) => patient));
+  return waiting.map(({ patient, requests: count }, i) => task(`family-requests-${i}`, '#acting',
+    wordsWith('home.asksFor', { who: html`<strong>${names.patientName(patient) ?? names.represented(patient)}</strong>`, count })));
 }
 
 /**

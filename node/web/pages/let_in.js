@@ -2,12 +2,12 @@
 import { LETTERS, encodeDid, parseDid, rawId } from '../js/bytes.js';
 import { Trouble } from '../js/errors.js';
 import { grant, provision } from '../js/ledger.js';
-import { get, getAccesses, nowS, post } from '../js/node.js';
+import { get, getAccesses, nowS } from '../js/node.js';
 import { words } from '../words/words.js';
 import { codeField } from './codes.js';
 import { hasRead, namedKinds } from './names.js';
+import { physicianSearch, withButton } from './physicians.js';
 import { fromSigned, sentence, span, terms, treatingAt, whose } from './provisions.js';
-import { plainField } from './search.js';
 import { choice, doing, h, present, say, several, summary } from './view.js';
 
 export const USUAL = ['condition', 'medication', 'allergy', 'laboratory'];
@@ -46,17 +46,6 @@ export function chosenProvision({ who, what, days, without }) {
 /** A field for a person's code, with the button that calls `take` for the form. */
 const byCode = (name, label, take) =>
   withButton(name, label, take, codeField(name, words('letIn.code'), { hint: words('letIn.codeHint'), required: false }));
-
-function withButton(name, label, take, field) {
-  const button = h('button', { type: 'button', class: 'take', onclick: doing(({ form }) => take(form)) }, label);
-  // Scanners end a code with Enter, which would send the whole form.
-  const onkeydown = (pressed) => {
-    if (pressed.key !== 'Enter' || pressed.target.name !== name) return;
-    pressed.preventDefault();
-    button.click();
-  };
-  return h('div', { class: 'stack', id: `by-${name}`, onkeydown }, field, button);
-}
 
 export async function show(here) {
   const { me, names, hospitals, argument, patient } = here;
@@ -103,7 +92,8 @@ export async function show(here) {
     preview.replaceChildren(...present([h('p', { class: 'kind' }, whose(here, patient)),
       draft ? [h('p', {}, sentence(here, draft)), terms(here, draft), span(draft)] : null]));
   }
-  const onchange = ({ target: { name, value, checked } }) => {
+  const onchange = ({ target: { name, value, checked, form } }) => {
+    if (name === 'who') form.elements.physician.value = '';
     if (name === 'without') chosen.without[checked ? 'add' : 'delete'](value);
     else if (name in chosen) chosen[name] = value;
     describe();
@@ -124,17 +114,7 @@ export async function show(here) {
     describe();
     say(words('letIn.chosen', { who: names.person(did).name }));
   }
-  const found = h('div', { class: 'stack', id: 'physicians' });
-  async function search(form) {
-    found.replaceChildren();
-    const { physicians, limit_reached: isLimitReached } = await post(me, '/v1/practitioners/find', { name: form.elements.physician.value });
-    await names.look(physicians.map(({ did }) => did));
-    found.replaceChildren(...physicians.map(({ did, name, member }) => h('p', {}, h('button', { type: 'button', class: 'wide', onclick: doing(() => {
-      choose(form, did);
-    }) }, words('byName.choose', { name, hospital: names.hospital(member) })))));
-    say(isLimitReached ? words('byName.limit') : words(physicians.length ? 'byName.found' : 'byName.nobody', { count: physicians.length }));
-  }
-  const byName = withButton('physician', words('byName.find'), search, plainField('physician', words('byName.name'), { hint: words('byName.hint') }));
+  const byName = physicianSearch(here, choose);
   async function leaveOut(form) {
     const did = await personOf(form.elements.other);
     boxes.get(did)?.remove();
@@ -144,8 +124,9 @@ export async function show(here) {
     say(words('letIn.leftOut', { who: names.person(did).name }));
   }
   const sign = doing(async (form) => {
-    // Somebody has typed a code, and did not press the button below it: they must see the result before they sign.
+    // Somebody has typed a code or a name, and did not press the button below it: they must see the result before they sign.
     if (form.elements.code.value.trim()) return take(form);
+    if (byName.hasName(form)) return byName.search(form);
     if (!leaving.hidden && form.elements.other.value.trim()) return leaveOut(form);
     say(words('app.signing'));
     await grant(me, here.network, { patient: patient === me.did ? null : parseDid(patient), ...chosenProvision(chosen) });
@@ -154,7 +135,7 @@ export async function show(here) {
   });
   describe();
   return [h('h1', {}, words('page.let-in')), h('form', { class: 'stack', id: 'grant', onsubmit: sign, onchange },
-    h('div', { class: 'part' }, who, summary(words('letIn.other'), h('div', { class: 'stack' }, byName, found, byCode('code', words('letIn.take'), take)))), leaving,
+    h('div', { class: 'part' }, who, summary(words('letIn.other'), h('div', { class: 'stack' }, byName.fields, byCode('code', words('letIn.take'), take)))), leaving,
     h('div', { class: 'part' }, what), h('div', { class: 'part' }, howLong), preview,
     h('p', { class: 'soft' }, words('letIn.purpose')), h('button', { class: 'main wide' }, words('letIn.sign')))];
 }

@@ -163,7 +163,8 @@ function inWords(text, source) {
 /** Who has a line in a hospital's own system, as `Names.person` says it for somebody with a key. */
 export function staffMember(names, { member, actor, actor_name: name, actor_role: role, source }) {
   const hospital = names.hospital(member);
-  const known = role && hasWords(`role.${role}`) ? words(`role.${role}`) : inWords(role, source);
+  const roleKey = `role.${role?.toLowerCase()}`;
+  const known = hasWords(roleKey) ? words(roleKey) : inWords(role, source);
   // `caretrace web` has no login, and notes this word instead of a name.
   if (name === 'operator' && source?.endsWith('caretrace-offices')) {
     return { name: words('who.somebody', { hospital }), about: known ? words('who.roleAt', { role: known, hospital }) : '', initials: initials(hospital) };

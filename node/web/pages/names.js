@@ -136,10 +136,6 @@ export class Names {
   patientName(did) {
     return this.#patients.get(did)?.name ?? null;
   }
-  /** Only the name of a patient whom `lookPatients` has found. */
-  nameOfPatient(did) {
-    return this.#patients.get(did)?.name;
-  }
   hasPatient(did) {
     return this.#patients.has(did);
   }

@@ -1,6 +1,7 @@
 // Sharing, and the topics that a patient keeps private.
 export default {
   'ways.emergency': 'See their reason, and what they have read',
+  'ways.inEmergency': '{who} has opened your records in an emergency, and can read until {time}. Only the hospital that judges it can end this earlier.',
   'ways.privateNow': 'Private now: {topics}',
   'ways.care-team': 'Let a group of people in together',
   'ways.research': 'Decide whether studies may use your records',

@@ -169,7 +169,7 @@ test('a patient can stop those who may read now, and sees since when others may 
 });
 
 const home = (answers) => page('home', {
-  ...nobody, ...own, '/v1/status': status, '/v1/records': { records: [] },
+  ...nobody, ...own, '/v1/status': status, '/v1/records': { records: [] }, [`/v1/people/${PIA}/represented`]: { patients: [] },
   '/v1/looks/summary': { groups: [], complete: true, patients: [PIA], logs: [] }, ...answers,
 });
 
@@ -197,8 +197,18 @@ test('the first page names everybody of a week, and nobody by a word of the prog
     origin: 'ehr', member: 'north', patient: PIA, actor: name, actor_name: name, action: 'read', outcome: 'ok', time: `2026-05-0${day}T10:00:00Z`, ...more } });
   const groups = [staff('operator', 9, { source: 'caretrace-offices', actor_role: 'desk' }), ...['Ada', 'Bo', 'Cy', 'Di', 'Ed'].map((name, i) => staff(name, 8 - i))];
   const drawing = await home({ '/v1/looks/summary': { groups, complete: true, patients: [PIA], logs: [] } });
-  assert.deepEqual(drawing.all('.lookers strong').map(({ textContent }) => textContent), ['Somebody at North Hospital', 'Ada', 'Bo', 'Cy']);
-  assert.equal(drawing.all('.also')[0].wording, 'Also this week: Di and Ed.');
+  assert.deepEqual(drawing.all('.lookers strong').map(({ textContent }) => textContent), ['Ada', 'Bo', 'Cy', 'Di']);
+  assert.equal(drawing.all('.also')[0].wording, 'Also this week: Ed and Somebody at North Hospital.');
+});
+
+test('a parent sees on their own first page that a request about their child waits', async () => {
+  const until = (days) => new Date(Date.now() + days * 86_400_000).toISOString();
+  const patients = [['tom', 2, 1], ['kim', 0, 1], ['ole', 1, -1]].map(([name, requests, days]) => ({ patient: `did:key:${name}`, requests, until: until(days) }));
+  const tasks = async (represented) => (await home({
+    [`/v1/people/${PIA}/represented`]: represented, '/v1/patient-names/show': { patients: [{ patient: 'did:key:tom', name: 'Tom Lind' }], unanswered: [] },
+  })).all('.tasks li').map(({ wording }) => wording);
+  assert.deepEqual(await tasks({ patients }), ['2 requests about Tom Lind wait for your answer.']);
+  assert.match(String(await tasks(new Response('{}', { status: 500 }))), /could not be loaded/);
 });
 
 test('an exception is reported to developers, and its reader gets a sentence', async (context) => {
@@ -407,7 +417,7 @@ test('without a care team, those who know the records are offered for one', asyn
   assert.match(drawing.textContent, /You have no care team yet.*Dr Ben Osei/);
 });
 
-for (const name of ['care_team']) {
+for (const name of ['care_team', 'let_in']) {
   test(`${name}: a name that is only typed is searched, and nothing is signed without that person`, async () => {
     const kim = 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDooWp';
     const physicians = [{ did: kim, name: 'Dr Kim Lee', member: 'north' }];

@@ -56,6 +56,7 @@ async function seen(sample, { answers = {}, nodeAheadMs = 0, deviceAheadMs = nod
     [`/v1/research/${patient}`]: { studies: [] }, '/v1/patient-names/show': { patients: [], unanswered: [] },
     [`/v1/audit/patients/${patient}/proof`]: (query) => new Response(unhex(pages[query.get('before') ?? ''])),
     '/livez': () => new Response('', { headers: { date: new Date(status.time_ms + nodeAheadMs).toUTCString() } }),
+    [`/v1/people/${did}/represented`]: { patients: [] },
     ...answers,
   };
   const names = (actor) => (actor === sample.ben ? { actor_name: 'Dr Ben Osei', actor_role: 'physician' } : { actor_role: 'clerk' });

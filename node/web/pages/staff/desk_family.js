@@ -23,6 +23,7 @@ const SCOPES = ['read', 'consent', 'care-team'];
  */
 export function familySteps(here, { person: parent, file: parentsFile }) {
   const obstacle = parentsFile?.no_new_files;
+  if (obstacle === 'registration.version') return html`<p class="card alarm">${words('trouble.registration.version')}</p>`;
   const place = h('div', { class: 'stack', tabindex: '-1' });
   /** @param {import('./desk_people.js').Visitor} child */
   function choose({ person, file }) {
@@ -32,7 +33,7 @@ export function familySteps(here, { person: parent, file: parentsFile }) {
       file?.second_member_needed ? needsSecond() : appointment(here, parent, person, place));
     place.focus();
   }
-  put(place, obstacle ? html`<p class="card alarm" id="no-new-files">${words(`trouble.${obstacle}`)} ${words('family.onlyWithFile')}</p>`
+  put(place, obstacle ? html`<p class="card alarm">${words(`trouble.${obstacle}`)} ${words('family.onlyWithFile')}</p>`
     : html`<p>${words('family.find')}</p>`, finder(here, 'find-child', choose));
   return place;
 }
