@@ -23,6 +23,12 @@ _STARTS_MAX = 20
 _MOVING = ("stale element", "element click intercepted")
 # Chromium's own toolbar and address bar, and a process kept in reserve, take a quarter of a short visit's work.
 _UNUSED = "InitialWebUI,WebUIReloadButton,WebUIOmniboxPopup,WebUIOmniboxAimPopup,SpareRendererForSitePerProcess"
+# A button's spinner takes a tenth of a core for as long as the page waits.
+_NO_ANIMATIONS = """{
+    const sheet = new CSSStyleSheet();
+    sheet.replaceSync('*, ::before, ::after { animation: none !important; }');
+    document.adoptedStyleSheets.push(sheet);
+    }"""
 # While the next page loads, the one before it is still shown. Only the message there is not about to be replaced.
 _FIND = """
     const found = [...document.querySelectorAll(arguments[0])]
@@ -50,6 +56,7 @@ class Browser:
         wanted = {"browserName": "chrome", "goog:chromeOptions": options, "goog:loggingPrefs": {"browser": "ALL"}}
         self._session = ""
         self._session = f"/session/{self._ask('/session', capabilities={'alwaysMatch': wanted})['sessionId']}"
+        self.begin_pages_with(_NO_ANIMATIONS)
 
     def _ask(self, path: str, **content: Any) -> Any:
         answer = self._client.post(self._session + path, json=content).json()["value"]
