@@ -139,10 +139,11 @@ def refusal_table(report: Report) -> str:
 
 
 def _zeros_note(shortened: Collection[str]) -> str:
-    """Warn of patients' numbers that the log also has with leading zeros; empty if there are none."""
+    """Warn of patients' numbers that the log also has in another form; empty if there are none."""
     if not shortened:
         return ""
-    found = f"the log also has {len(shortened)} of these numbers with leading zeros, such as {min(shortened)}"
+    form = "with leading zeros or without separators"
+    found = f"the log also has {len(shortened)} of these numbers {form}, such as {min(shortened)}"
     return f"{found}. They count as other patients. If a spreadsheet has saved this file, import the original."
 
 

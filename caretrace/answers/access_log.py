@@ -121,7 +121,7 @@ class LookSummary(Struct, kw_only=True):
 
 
 class StoredLines(Struct, kw_only=True):
-    """Which accesses of a request were ``new``. The log knows the ``shortened`` numbers with leading zeros."""
+    """Which accesses of a request were ``new``. The log knows the ``shortened`` numbers in another form."""
 
     new: list[bool]
     shortened: list[str]

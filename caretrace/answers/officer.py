@@ -377,7 +377,7 @@ class MarkedLines(Struct, kw_only=True):
 
 
 class StoredTables(Struct, kw_only=True):
-    """The numbers that were ``refused`` as other people's, and those that the log knows with leading zeros."""
+    """The numbers that were ``refused`` as other people's, and those that the log knows in another form."""
 
     refused: list[str]
     shortened: list[str]

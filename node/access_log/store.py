@@ -65,6 +65,7 @@ log = logging.getLogger("caretrace.own_log")
 END_MS = 1 << 62
 
 _ADOPTED_AT_ONCE = 1000
+_THOUSANDS = re.compile(r"[0-9]{1,3}(?:[.'\u2019\s][0-9]{3})+")
 _AT_TIME = """
 SELECT place, delivery, time_ms, id, name, act, what, purpose, outcome, source
     FROM lines CROSS JOIN staff ON number = who WHERE patient = ? AND time_ms = ?
@@ -263,15 +264,20 @@ class LineStore:
         return are_new, twins
 
     def shortened(self, patients: Collection[str]) -> list[str]:
-        """Return those hospital numbers that the log also has with leading zeros, which spreadsheets remove."""
+        """Return those hospital numbers that the log also has as they were before a spreadsheet changed them."""
         if not self._files.folder.exists():
             return []
         with self._using():
-            return [
-                patient
-                for patient in sorted(set(patients))
-                if any(_is_padded(each, patient) for each in self._patients.similar(patient))
-            ]
+            return [patient for patient in sorted(set(patients)) if self._has_original(patient)]
+
+    def _has_original(self, patient: str) -> bool:
+        """Tell whether the log has a number with leading zeros, or without separators of thousands."""
+        system, _, value = patient.rpartition("|")
+        digits = re.sub(r"\D", "", value) if _THOUSANDS.fullmatch(value) else value
+        return any(
+            known != patient and known == f"{system}|{digits.zfill(len(known) - len(system) - 1)}"
+            for known in self._patients.similar(f"{system}|{digits}")
+        )
 
     def adopt(self, old: "LineStore", member: str, renamed: Callable[[str], str], now_ms: int) -> None:
         """Add the lines of the predecessor ``member`` that are not here yet. ``renamed`` gives a patient's id here.
@@ -519,11 +525,6 @@ def _days_of(accesses: Sequence[Access], delivery: int) -> Iterator[tuple[str, i
     for line in (each.line for each in accesses if is_of_source(each.line.source)):
         times[line.source, line.time_ms // DAY_MS].append(line.time_ms)
     return ((source, delivery, day, min(each), max(each)) for (source, day), each in times.items())
-
-
-def _is_padded(known: str, patient: str) -> bool:
-    system, _, value = patient.rpartition("|")
-    return len(known) > len(patient) and known == f"{system}|{value.zfill(len(known) - len(system) - 1)}"
 
 
 def _bound(until_ms: int, after: Position | None) -> Position:

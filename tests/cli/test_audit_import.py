@@ -76,6 +76,15 @@ def test_a_dry_run_shows_that_a_spreadsheet_has_changed_an_extract(hospital: Ope
     assert len(hospital.nodes["north"].own_log.lines_of([f"{MRN}|0077", f"{MRN}|77"]).lines) == 2
 
 
+def test_a_number_with_separators_of_thousands_is_named_if_the_log_has_it_without(hospital: Operated) -> None:
+    take(hospital, extract("4711", 1), "--source", "ehr")
+    numbers = ("4.711", "4 711", "4'711", "4711", "4.712")
+
+    answers = [take(hospital, extract(each, 1), "--source", "ehr", "--dry-run") for each in numbers]
+
+    assert [each["shortened"] for each in answers] == [1, 1, 1, 0, 0]
+
+
 def test_a_dry_run_needs_no_running_node(tmp_path: Path) -> None:
     caretrace("init", "--name", "north", "--home", "north", "--no-passphrase", folder=tmp_path)
     (tmp_path / "events").write_text(json.dumps(audit_event([1], "2024-12-20T08:15:00Z")))
