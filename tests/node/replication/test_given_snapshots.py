@@ -43,7 +43,7 @@ async def test_a_held_state_is_kept_for_who_fetches_and_let_go_when_nobody_does(
     ("age_s", "sent_mib", "has_expired"), [(901, 0, True), (1800, 16_000, False), (86_400, 1_000_000, True)]
 )
 def test_a_large_state_is_held_longer_but_not_without_end(age_s: int, sent_mib: int, has_expired: bool) -> None:
-    held = snapshots_module._Held(None, made_at=0, used_at=age_s, sent_bytes=sent_mib << 20)
+    held = snapshots_module._SnapshotLease(None, made_at=0, used_at=age_s, sent_bytes=sent_mib << 20)
 
     assert held.has_expired(age_s) == has_expired
 
