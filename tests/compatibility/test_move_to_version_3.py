@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.http import Json
+from caretrace.protocol.versions import RELEASED
 from cli.members import Upgrades
 from tests.support.past_release import VERSION_2, past_release
 from tests.support.running_network import installed_program, running_network, until
@@ -34,7 +35,7 @@ def test_a_network_of_0_4_0_moves_to_version_3_and_its_programs_do_not_count_as_
         def supported() -> dict[str, int]:
             return {peer["name"]: peer.get("newest_protocol") for peer in new.status("north")["peers"]}
 
-        until(lambda: supported() == {"east": 2, "south": 3, "west": 2})
+        until(lambda: supported() == {"east": 2, "south": RELEASED, "west": 2})
         assert new.node("west").get("/v1/status", Json)["protocol"] == {"version": 2, "newest": 3}
         for name in ("north", "west"):
             until(lambda name=name: new.node(name).get("/v1/status", Upgrades).left_behind(3) == ["east", "west"])
