@@ -115,7 +115,8 @@ def test_a_long_command_takes_down_what_it_has_started(
     # Where no node is found by another none gets ready, and the command waits for them.
     environment = {"TMPDIR": str(place), "CARETRACE_LISTEN": "/ip4/127.0.0.1/tcp/0"}
     process = RunningNetwork(place / "net").begin(*command.split(), *more, more=environment)
-    until(lambda: len(processes_in(place)) == 1 + 4)
+    for_logins = 3 if command == "bench" else 0  # Two gateways and their OpenID provider.
+    until(lambda: len(processes_in(place)) == 1 + 4 + for_logins)
 
     interrupted(process, number)
 
