@@ -15,7 +15,7 @@ from node.replication.intake import CHANNEL as TRANSACTIONS_CHANNEL
 from node.replication.wire import BLOCKS_SERVICE, BlocksAnswer, encode_batches
 from tests.support.hostile_member import HostileMember
 from tests.support.hostile_network import GUESTS, HONEST, HOSTILE, dropped, guest
-from tests.support.hostile_validator import HostileValidator, Made
+from tests.support.hostile_validator import HostileValidator
 from tests.support.raw_calls import harmless
 from tests.support.running_network import until
 from tests.support.workload import Workload
@@ -26,21 +26,12 @@ TURNS = 3
 REPLAYS = 200
 
 
-def vote_late(bad: HostileValidator) -> None:
-    """Vote for the newest block. The others pass over the turns of a validator of which no vote arrives."""
-    before = bad.chain.head.header.height
-    bad.follow()
-    if (head := bad.chain.head).header.height > before:
-        made = Made(head.certificate.view, head.header, ())
-        bad.member.tell(bad.vote(VoteType.COMMIT, made, head.result_digest), *HONEST)
-
-
 def turn_among_clients(bad: HostileValidator) -> tuple[int, bytes]:
     """Wait until it is this member that clients wait for; returns the view, and a call that no block holds yet."""
     turns: list[tuple[int, bytes]] = []
 
     def has_come() -> bool:
-        vote_late(bad)
+        bad.vote_late()
         if bad.network.status("north")["primary"] == HOSTILE:
             bad.follow()
             status, height = bad.network.status("north"), bad.chain.head.header.height

@@ -184,21 +184,32 @@ class HostileValidator:
         """Whether one of these nodes, or of all honest ones, has lost patience with a view."""
         return any(self.network.status(name)["view"] > view for name in names or HONEST)
 
+    def vote_late(self) -> None:
+        """Vote for the newest block. The others pass over the turns of a validator of which no vote arrives."""
+        before = self.chain.head.header.height
+        self.follow()
+        if (head := self.chain.head).header.height > before:
+            made = Made(head.certificate.view, head.header, ())
+            self.member.tell(self.vote(VoteType.COMMIT, made, head.result_digest), *HONEST)
+
     def take_turn(self) -> int:
         """Let blocks be ordered until this member is to propose the next one; returns the view that it reigns in."""
-        view, _ = reign_of(self.network, self.member.name)
+        view, _ = reign_of(self.network, self.member.name, meanwhile=self.vote_late)
         self.follow()
         return view
 
 
-def reign_of(network: RunningNetwork, *names: str) -> tuple[int, str]:
+def reign_of(network: RunningNetwork, *names: str, meanwhile: Callable[[], None] = lambda: None) -> tuple[int, str]:
     """Let blocks be ordered until one of these members is to propose the next one; returns view and primary."""
+    deadline = time.monotonic() + PATIENCE_S
     while True:
+        assert time.monotonic() < deadline, "the others have passed over each turn"
         until(lambda: network.is_level(*HONEST))
         reigns = {(status["view"], status["primary"]) for status in map(network.status, HONEST)}
         view, primary = reigns.pop()
         if not reigns and primary in names:
             return int(view), str(primary)
+        meanwhile()
         order(network)
 
 
