@@ -128,7 +128,7 @@ def import_log(session: Session, file: Path, source: str | None, dry_run: bool) 
     if unplaced := sum(report.unplaced.values()):
         notes.append(f"no patient will see {unplaced} of the events: {UNPLACED}. Let the source name the patient.")
     exit_code = Exit.USAGE if failed else Exit.ERROR if report.refused else Exit.OK
-    note = "\n".join(filter(None, [*dict.fromkeys(notes), _zeros_note(sender.shortened), *failed]))
+    note = "\n".join(filter(None, [*dict.fromkeys(notes), _forms_note(sender.shortened), *failed]))
     return Answer(fields | {"unreadable": failed}, "\n\n".join(filter(None, parts)), note, exit_code)
 
 
@@ -138,7 +138,7 @@ def refusal_table(report: Report) -> str:
     return table(("REFUSED", "FIRST AT", "ELEMENT", "VALUE", "WHY"), rows, "")
 
 
-def _zeros_note(shortened: Collection[str]) -> str:
+def _forms_note(shortened: Collection[str]) -> str:
     """Warn of patients' numbers that the log also has in another form; empty if there are none."""
     if not shortened:
         return ""
@@ -286,7 +286,7 @@ def import_table(session: Session, kind: str, file: Path, columns: Sequence[str]
     shown |= {"columns": [f"{field}={title}" for field, title in found.items()], "no column for": unused or None}
     text = f"{facts(shown.items())}\n\n{table(('REFUSED', 'FIRST AT', 'FIELD', 'WHY'), listed, '')}".strip()
     fields["refusals"] = [dict(zip(("count", "first", "element", "reason"), each, strict=True)) for each in listed]
-    fields["shortened"], note = len({*stored.shortened}), f"{guess}\n{_zeros_note({*stored.shortened})}".strip()
+    fields["shortened"], note = len({*stored.shortened}), f"{guess}\n{_forms_note({*stored.shortened})}".strip()
     return Answer(fields, text, note, Exit.ERROR if refused else Exit.OK)
 
 
