@@ -66,7 +66,7 @@ if TYPE_CHECKING:
 # --- Grants and exclusions --------------------------------------------------------------------------------------------
 
 
-_patient = click.option("--patient", "who", metavar="NAME", help="Whose consent.  [the only key]")
+_patient = click.option("--patient", "who", metavar="NAME", help="The patient.  [the only key]")
 _signer = click.option("--as", "signer", metavar="NAME", help="Who signs: the patient, or a delegate.  [the patient]")
 
 
@@ -451,7 +451,7 @@ def ask(
     example="caretrace consent requests --patient pia --open --node north\n"
     "caretrace consent requests --practitioner ben --node south",
 )
-@click.option("--patient", "patient_name", metavar="PATIENT", help="Those that this patient has got.")
+@click.option("--patient", "patient_name", metavar="PATIENT", help="Those that this patient has received.")
 @click.option("--practitioner", "practitioner_name", metavar="WHO", help="Those that this practitioner has made.")
 @click.option("--open", "is_open", is_flag=True, help="Only those that can be answered.")
 @click.option("--as", "who", metavar="NAME", help="Whose key decrypts the reasons.  [the node's member]")

@@ -219,7 +219,9 @@ def _consequences(case: Json) -> str:
     "--member", metavar="NAME", type=any_case, help="Emergencies that this member was informed of.  [the node's member]"
 )
 @click.option("--open", "is_open", is_flag=True, help="Only emergencies that wait for their review.")
-@click.option("--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="At most.")
+@click.option(
+    "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Rows at most."
+)
 @reading
 @concerned
 def cases(

@@ -79,7 +79,7 @@ _form = click.option(
     type=click.Choice(["table", "json", "csv", "excel"]),
     default="table",
     show_default=True,
-    help="Of the answer: csv for programs, excel for spreadsheets.",
+    help="Output: csv for programs, excel for spreadsheets.",
 )
 _limit = click.option(
     "--limit", type=click.IntRange(1, LISTED_MAX), default=200, show_default=True, help="Rows at most."
@@ -361,7 +361,7 @@ def unusual(session: Session, form: str, **asked: Any) -> Answer:
 @click.option("--looks", type=click.IntRange(1, LISTED_MAX), help="Looks of each case at most.  [20; of one CASE, all]")
 @_options(_from("the last review; at first, 7 days ago"), _until, _limit, _by, reading)
 def cases(session: Session, case: str, looks: int | None, **asked: Any) -> Answer:
-    """List the cases among the looks in the hospital's own systems, the weightiest first. With a CASE, show its looks.
+    """List suspicious accesses in the hospital's own systems as cases, the most serious first. A CASE shows its looks.
 
     A case is one person's looks at relatives, neighbours or far more patients than their peers, or the looks at a
     colleague or of many people at one patient. Give verdicts with caretrace officer review.

@@ -111,7 +111,7 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
 @click.command("forget", cls=Verb, example="caretrace patient forget --patient pia --node north")
 @click.argument("number", metavar="[NUMBER]", default="")
 @click.option("--patient", "who", metavar="PATIENT", help="The patient, instead of a number: name or DID.")
-@click.option("--access-log", is_flag=True, help="Also remove their DID and numbers from the own access log.")
+@click.option("--access-log", is_flag=True, help="Also remove their DID and numbers from the local access log.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation of --access-log.")
 @reading
 def forget(session: Session, number: str, who: str | None, access_log: bool, yes: bool) -> Answer:

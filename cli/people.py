@@ -75,6 +75,7 @@ _SECTIONS = {
     ),
     "Keys and hospitals": ("recover", "link", "links", "unlink", "choose-hospital"),
     "Rights over the data": ("export", "forget"),
+    "Patients without a key": ("claim", "confirm-claim", "checks", "object", "objections"),
 }
 
 
@@ -108,7 +109,7 @@ def patient() -> None:
 def register(session: Session, who: str | None, number: str | None) -> Answer:
     """Register a patient; the node's member sponsors them.
 
-    Two sign: the patient, and the member whose node is asked.
+    The patient and the node's member both sign.
 
     With --without-key, the patient need not be there, and claims the file later (patient claim). This needs their name
     (patient name), the setting register_without_key, and protocol version 4.
@@ -159,7 +160,7 @@ class _MovedPerson(msgspec.Struct):
 def choose_hospital(session: Session, who: str | None, signer: str | None, late_results: bool) -> Answer:
     """Make the node's member the patient's hospital. Records, consents and exclusions stay.
 
-    Two sign: the patient or a delegate, and the new hospital. The old one need not agree, or still be a member.
+    The patient or a delegate signs, and so does the new hospital. The old one need not agree, or still be a member.
     The new hospital can read the topics of the patient's exclusions.
     """
     if late_results and not session.waits:
@@ -228,8 +229,8 @@ def _has_sealed_rule(session: Session, patient: str) -> bool:
 def follow(session: Session, practitioner: str | None, who: str | None, signer: str | None) -> Answer:
     """Let a practitioner continue at their new hospital. Without a name, list who waits for this.
 
-    When a practitioner changes hospital, the consents, care teams and delegations that name them sleep until the
-    patient agrees. Exclusions never sleep.
+    When a practitioner changes hospital, the consents, care teams and delegations that name them are suspended until
+    the patient agrees. Exclusions stay in force.
     """
     key, patient, named = find_acting(session, who, signer)
     if practitioner is None:
@@ -602,7 +603,7 @@ def practitioner() -> None:
 def enrol(session: Session, who: str, role: str, from_s: int | None, until_s: int, name: str | None) -> Answer:
     """Enrol a practitioner, for the node's member.
 
-    Two sign: the practitioner, and the member whose node is used.
+    The practitioner and the node's member both sign.
     """
     if name is not None and not session.waits:
         raise usage_error("--name cannot be combined with --no-wait", "name them later: caretrace staff name")

@@ -46,10 +46,10 @@ _SECTIONS = {
     "Check": ("verify", "scan", "trace", "lot", "stock", "rights"),
     "Make": ("commission", "uncommission", "correct-lot", "derive"),
     "Ship and receive": ("pack", "unpack", "ship", "shipments", "receive", "cancel", "lost", "statement"),
-    "Give out": ("dispense", "implant", "implants", "issue", "return", "decommission", "undo"),
+    "Give out": ("dispense", "implant", "implants", "follow", "issue", "return", "decommission", "undo"),
     "Recall and quarantine": ("recall", "quarantine", "cases", "case", "resolve"),
     "Name products": ("import", "names"),
-    "Exchange events": ("capture", "events", "follow"),
+    "Exchange events": ("capture", "events"),
 }
 
 
@@ -521,7 +521,7 @@ def undo(
 ) -> Answer:
     """Return packs to stock that were dispensed or decommissioned by mistake in the last 10 days.
 
-    Use it only if the packs never left the house: they can be dispensed again at once. Destroyed packs cannot be
+    Use it only if the packs never left your premises: they can be dispensed again at once. Destroyed packs cannot be
     returned. --quantity means the last packs that --patient or --ward got, or else the last decommissioned ones.
     """
     who, ward = recipient["who"], recipient["ward"]
@@ -575,7 +575,7 @@ def correct_lot(session: Session, pack: One, new_lot: str, new_expiry_s: int | N
     nargs=2,
     multiple=True,
     required=True,
-    help="A lot that it was made from. Repeat it for several.",
+    help="A lot that it was made from.",
 )
 @writing
 def derive(session: Session, gtin: str, lot: str, sources: tuple[tuple[str, str], ...]) -> Answer:
@@ -623,7 +623,7 @@ def scan(session: Session, pack: One) -> Answer:
 def decommission(
     session: Session, gtin: str, lot: str | None, numbers: list[str], quantity: int | None, ending: str
 ) -> Answer:
-    """Take packs out of use for good."""
+    """Take packs out of use permanently."""
     return _act(session, "decommission", named_packs(gtin, lot, numbers, quantity) | {"ending": ending})
 
 

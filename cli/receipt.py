@@ -94,7 +94,7 @@ def get(session: Session, transaction: str, out: Path | None) -> Answer:
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [LINE.proof]")
 @reading
 def line_proof(session: Session, who: str, line: str, out: Path | None) -> Answer:
-    """Fetch the proof of one line in a hospital's own log, verify it, and store it in a file.
+    """Fetch the proof of one line in a hospital's access log, verify it, and store it in a file.
 
     LINE is its id, or the first part of it, as caretrace audit patient --unfold shows it. The file shows this line and
     the patient's hospital number, and no other line.

@@ -79,7 +79,7 @@ form = click.option(
     type=click.Choice(["table", "json", "csv", "excel", "fhir"]),
     default="table",
     show_default=True,
-    help="Of the answer: csv for programs, excel for spreadsheets, fhir for a Bundle of R4 AuditEvents after IHE BALP.",
+    help="Output: csv for programs, excel for spreadsheets, fhir for a Bundle of R4 AuditEvents after IHE BALP.",
 )
 
 

@@ -345,7 +345,7 @@ def status(folder: Path) -> Answer:
 
 @testnet.command(example="caretrace testnet logs north --lines 50")
 @click.argument("name")
-@click.option("--lines", default=20, show_default=True, type=click.IntRange(1, 100_000), help="How many.")
+@click.option("--lines", default=20, show_default=True, type=click.IntRange(1, 100_000), help="How many lines.")
 @testnet_folder
 def logs(name: str, lines: int, folder: Path) -> Answer:
     """Show the last lines of a node's log."""
