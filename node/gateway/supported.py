@@ -88,13 +88,14 @@ _SPECIAL: dict[str, Capability] = {
     "Patient": Capability(
         ("create", "read", "update", "search-type"),
         {"identifier": Parameter("token", "a number of this hospital, or a DID"), "_id": Parameter("token")},
-        "Links the hospital's number of a patient to their DID. Only identifiers are stored, and digests of name and "
-        "birth date. A conditional update with another DID moves the number and its records to that patient.",
+        "Links the hospital's number of a patient to their DID. The node keeps the identifiers, name, birth date "
+        "and address, and returns only the identifiers. A conditional update with another DID moves the number and "
+        "its records to that patient.",
         operations={
             "break-the-glass": Operation(
                 "Opens an emergency, so that the caller can read records without a consent. Requires the parameters "
-                "reason and words, and a login within the last five minutes. The patient and both hospitals are "
-                "notified.",
+                "reason and words, and a login within the last five minutes. It notifies the patient, their "
+                "hospital, the caller's hospital and each hospital that has records of the patient.",
                 "read",
             ),
             "declare-treatment": Operation(
@@ -160,9 +161,9 @@ _SPECIAL: dict[str, Capability] = {
             "agent-name": Parameter("string"),
             "site": Parameter("token"),
         },
-        "Clinicians see their own actions. Audit programs see a patient's whole trail. The oldest comes first. "
-        "A program creates events for the hospital's own access log: one, a Bundle or NDJSON, also in XML. These "
-        "cannot be read here.",
+        "Clinicians see their own actions. Audit programs see the events that concern their hospital. The oldest "
+        "comes first. A program creates events for the hospital's own access log: one, a Bundle or NDJSON, also in "
+        "XML. These cannot be read here.",
         orders=("date", "-date", "_lastUpdated", "-_lastUpdated"),
     ),
 }
