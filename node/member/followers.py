@@ -63,6 +63,7 @@ class Follower(ABC, Generic[Key]):
         self.pending: dict[Key, int] = {}
         """The unfinished keys, oldest first, each with the time in milliseconds at which this run learned of it."""
         self._fresh: set[Key] = set()
+        self._is_starting = False
         self._rescan_at = -math.inf
         self._retry_at = math.inf
         self._wake = trio.Event()
@@ -104,6 +105,10 @@ class Follower(ABC, Generic[Key]):
         self._rescan_at = -math.inf
         self._wake.set()
 
+    def pending_count(self) -> int:
+        """Count the unfinished keys. The first ``keys_due`` of a run counts as one, until it has answered."""
+        return len(self.pending) + self._is_starting
+
     def delay_s(self) -> float:
         """Return how long the oldest unfinished key has waited."""
         now_ms = self._context.wall_ms()
@@ -112,6 +117,7 @@ class Follower(ABC, Generic[Key]):
     async def run(self) -> None:
         """Work until cancelled. After an error, a second call continues with all unfinished keys."""
         self._retry_at = -math.inf
+        self._is_starting = True
         self.rescan()
         while True:
             with trio.move_on_at(min(self._retry_at, self._rescan_at)):
@@ -153,6 +159,7 @@ class Follower(ABC, Generic[Key]):
         except BaseException:
             self._rescan_at = -math.inf
             raise
+        self._is_starting = False
 
 
 class SingleJob(Follower[None]):

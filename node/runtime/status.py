@@ -595,7 +595,9 @@ FIGURES = {
     "gateway_down": Figure("1 if the settings name a gateway, and none has reported lately."),
     "certificate_left_seconds": Figure("Time until the first watched certificate ends; +Inf if there is none."),
     "certificates_unreadable": Figure("Watched certificates whose file or server cannot be read."),
-    "work_pending": Figure("Unfinished pieces of this kind of background work.", ("follower",)),
+    "work_pending": Figure(
+        "Unfinished pieces of this kind of background work. The first search for them counts as one.", ("follower",)
+    ),
     "work_delay_seconds": Figure("How long the oldest piece has waited since the node started.", ("follower",)),
     "peer_connected": Figure("1 if this member's node is connected.", ("peer",)),
     "disk_free_bytes": Figure("Free room on the disk that holds this folder.", ("folder",)),
@@ -678,7 +680,7 @@ class VitalSigns(Collector):
         program, in_force = parts.programs.own, version_in_force(parts.chain.ledger.state)
         return {
             "info": [((program.release, str(in_force), str(program.newest_version)), 1)],
-            "work_pending": [((each.name,), len(each.pending)) for each in parts.followers],
+            "work_pending": [((each.name,), each.pending_count()) for each in parts.followers],
             "work_delay_seconds": [((each.name,), each.delay_s()) for each in parts.followers],
             "peer_connected": [((peer.name,), peer.connected) for peer in parts.network.statuses()],
             "disk_free_bytes": [((name,), free) for name, free in self.free_bytes.items()],

@@ -71,9 +71,11 @@ def answers(network: RunningNetwork) -> bool:
 
 
 def is_checked(network: RunningNetwork) -> bool:
-    """Whether west is ready and has compared its whole state. Until then it would end at any damage in it."""
+    """Whether west is ready and has done the work of its start. Until then it would find any damage by itself."""
     status = network.status("west")
-    return bool(status["ready"]) and "state_unchecked_percent" not in status
+    lines = network.node("west").get_bytes("/metrics").decode().splitlines()
+    pending = {line.split()[-1] for line in lines if line.startswith("caretrace_work_pending{")}
+    return bool(status["ready"]) and "state_unchecked_percent" not in status and pending == {"0.0"}
 
 
 def refused_start(network: RunningNetwork) -> str:

@@ -104,3 +104,13 @@ async def test_a_follower_that_needs_a_current_ledger_waits_for_it(autojump_cloc
         await trio.sleep(100)
 
     assert chores.turns == [(30, "a")]
+
+
+async def test_a_follower_that_has_not_yet_looked_for_its_work_does_not_report_none(autojump_clock):
+    chores = Chores(is_current=lambda: trio.current_time() >= 30)
+    chores.needs_current_ledger = True
+    async with running(chores):
+        await trio.sleep(20)
+        assert chores.pending_count() == 1
+        await trio.sleep(20)
+        assert chores.pending_count() == 0
