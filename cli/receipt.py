@@ -133,8 +133,8 @@ def state(session: Session, what: str, names: tuple[str, ...], out: Path | None)
     """Fetch a proof that the ledger has an entry, or does not have it.
 
     It proves the state after the newest block, not after later ones. NAME is an id, the name of a person or member, or
-    the hexadecimal digits of a key (docs/spec/contracts.md). To prove that an entry does not exist, give its complete
-    id.
+    the hexadecimal digits of a key (docs/spec/contracts/state.md). To prove that an entry does not exist, give its
+    complete id.
     """
     key = _state_key(session, what, names)
     data, proven = fetch_state_receipt(session, key)

@@ -250,7 +250,7 @@ def purposes_above(purpose: str) -> tuple[str, ...]:
 
 
 EMERGENCY_PURPOSE = "ETREAT"
-"""Reads with this purpose must name an emergency."""
+"""The purpose of the reads in an emergency."""
 
 EMERGENCY_REASONS: dict[str, str] = {
     "OVRER": "emergency treatment: an immediate threat to the patient's health",

@@ -1122,7 +1122,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
     "duo.unknown": Refusal("the Data Use Ontology (DUO) has no such term", "use a term such as DUO:0000042"),
     "duo.not_enforced": Refusal(
         "CareTrace cannot enforce this DUO term",
-        "leave it out; docs/spec/contracts.md lists the terms that are enforced",
+        "leave it out; docs/spec/contracts/research.md lists the terms that are enforced",
         facts={"term": "{term:duo}"},
     ),
     "duo.wrong_place": Refusal(

@@ -17,7 +17,7 @@ import trio
 from node.runtime.replica import Replica
 from tests.simulation.whole.world import speaker
 
-# From docs/scaling.md: 0.22 ms for a transaction, and 4.9 ms for a block.
+# Of the size that docs/scaling.md measures. They stay fixed, so that each seed keeps its schedule.
 VERIFY_S, EXECUTE_S, STORE_S, BLOCK_S = 0.00009, 0.00009, 0.00004, 0.0049
 MBIT = 1e6
 
