@@ -24,6 +24,7 @@ const SYNONYMS = [
   'erase erasure', 'organisation organization', 'licence license', 'manufacturer maker', 'physician doctor',
   'alarm alert', 'ehr emr', 'tls ssl', 'login logon signin signon sso', 'lost lose', 'stolen steal theft compromised',
   'retain retention', 'recover recovery', 'medicine drug', 'memory ram', 'leave left',
+  'prune purge', 'child minor', 'grow growth',
 ];
 
 /**
