@@ -171,9 +171,7 @@ class Reader:
         prefixes = sorted(AREAS)
         starts = [b"", *(bytes([prefix[0] + 1]) for prefix in prefixes)]
         for start, stop in zip(starts, [*prefixes, None], strict=True):
-            with self._source.iterator(start=start, stop=stop, include_value=False) as keys:
-                key: bytes | None = next(keys, None)
-            if key is not None:
+            for key, _ in self._entries(start, stop, FILES_AREA, reverse=False):
                 return key
         return None
 
@@ -188,12 +186,29 @@ class Reader:
             DatabaseCorruptError: stored data fails its checksum.
         """
         begin, end = area + start, bytes([area[0] + 1]) if stop is None else area + stop
-        options = {"start": begin, "stop": end, "reverse": reverse, "verify_checksums": True, "fill_cache": False}
+        return self._entries(begin, end, AREAS[area], reverse=reverse)
+
+    def _entries(self, begin: bytes, end: bytes | None, area: str, *, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the entries of a range, and go on to the next entry behind it, if there is one.
+
+        LevelDB skips damaged blocks, and plyvel reports that only together with a later entry.
+        """
+        options = {"verify_checksums": True, "fill_cache": False}
+        bound = {"stop": end} if reverse else {"start": begin}
         try:
-            with self._source.iterator(**options) as entries:
-                yield from entries
+            with self._source.iterator(reverse=reverse, **bound, **options) as entries:
+                for entry in entries:
+                    if entry[0] < begin if reverse else end is not None and entry[0] >= end:
+                        return
+                    yield entry
+            # No entry follows. So read the block at this end of the database, with an iterator that always reports.
+            with self._source.raw_iterator(**options) as edge:
+                if reverse:
+                    edge.seek_to_first()
+                else:
+                    edge.seek_to_last()
         except plyvel.Error as error:
-            raise translate(error, AREAS[area]) from None
+            raise translate(error, area) from None
 
 
 def _open(path: Path, *, create: bool) -> Any:

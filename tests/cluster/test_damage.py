@@ -17,6 +17,7 @@ import pytest
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
 from caretrace.protocol.consent import Grant
+from storage.database import AREAS
 from tests.support.program import PATIENCE_S
 from tests.support.raw_calls import caller, committed, id_of, outcome_of, provision, refusal_of
 from tests.support.running_network import RunningNetwork, installed_program, until
@@ -181,9 +182,7 @@ def test_a_running_node_serves_nothing_from_flipped_bytes_and_names_the_area(own
     own_network.kill("west")
     with running(own_network) as process:
         until(lambda: is_checked(own_network))
-        for table in (own_network.place("west").home / "data" / "ledger").glob("*.ldb"):
-            for place in range(100, table.stat().st_size - 100, 100):
-                flip(table, place)
+        flip_entries(own_network.place("west").home / "data" / "ledger")
 
         refusals = [refusal_to_show(own_network, f"/v1/transactions/{tx_id}{more}") for more in ("", "/receipt")]
         report = own_network.ask("ledger", "verify", "--node", "west", exit_code=6)
@@ -196,7 +195,8 @@ def test_a_running_node_serves_nothing_from_flipped_bytes_and_names_the_area(own
     assert not report["ok"]
     assert report["first_bad"]["area"]
     assert process.returncode == 1
-    assert "caretrace: database.corrupt: state: " in words
+    # Whichever task reads first names its area.
+    assert words.partition("caretrace: database.corrupt: ")[2].partition(":")[0] in AREAS.values()
     assert "Traceback" not in words
     assert refused_start(own_network).startswith("caretrace: database.corrupt: ")
 
@@ -205,6 +205,19 @@ def refusal_to_show(network: RunningNetwork, path: str) -> str:
     with pytest.raises(CareTraceError) as refused:
         network.node("west").get_bytes(path)
     return refused.value.code
+
+
+def flip_entries(ledger: Path) -> None:
+    """Damage the entries of every table, but not the filter and index behind them, which LevelDB checks only once."""
+    for table in ledger.glob("*.ldb"):
+        # The name of the filter is followed by its offset, as a varint.
+        end, shift = 0, 0
+        for byte in table.read_bytes().rpartition(b"filter.leveldb.BuiltinBloomFilter2")[2]:
+            end, shift = end | (byte & 0x7F) << shift, shift + 7
+            if byte < 0x80:
+                break
+        for place in range(0, end, 100):
+            flip(table, place)
 
 
 def flip(path: Path, place: int) -> None:

@@ -15,7 +15,7 @@ import pytest
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
 from caretrace.protocol.consent import Grant
-from tests.cluster.test_damage import flip, goes_on_without_west, is_checked
+from tests.cluster.test_damage import flip, flip_entries, goes_on_without_west, is_checked
 from tests.support.raw_calls import caller, id_of, provision, refusal_of
 from tests.support.running_network import RunningNetwork, installed_program, until
 
@@ -136,9 +136,7 @@ def test_damage_that_a_running_node_reads_is_healed_while_it_runs(own_network: R
     network.start("west")  # What it has committed stands in tables now.
     until(lambda: is_checked(network))
     pid = network.place("west").pid
-    for table in (home(network) / "data" / "ledger").glob("*.ldb"):
-        for place in range(100, table.stat().st_size - 100, 100):
-            flip(table, place)
+    flip_entries(home(network) / "data" / "ledger")
 
     with pytest.raises(CareTraceError) as refused:
         network.node("west").get_bytes(f"/v1/transactions/{tx_id}")

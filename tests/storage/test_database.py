@@ -1,6 +1,7 @@
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import closing, nullcontext
 from pathlib import Path
 
 import plyvel
@@ -48,6 +49,25 @@ def test_what_was_written_is_read_after_opening_again(database: Database, folder
     assert again.get(HEADER + b"1") == b"one"
     assert again.get(HEADER + b"2") is None
     again.close()
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("damaged", [[0], [250], [499], range(500)], ids=["first", "middle", "last", "all"])
+def test_a_scan_never_skips_a_damaged_block_in_silence(database: Database, folder: Path, damaged, reverse) -> None:
+    put(database, {TRAIL + b"%03d" % n: b"value %03d" % n + bytes(100) for n in range(500)})
+    database.close()
+    Database.open(folder).close()  # This writes the table.
+    (table,) = folder.glob("*.ldb")
+    content = table.read_bytes()
+    for n in damaged:
+        content = content.replace(b"value %03d" % n, b"VALUE %03d" % n)
+    table.write_bytes(content)
+
+    with closing(Database.open(folder)) as again:
+        with pytest.raises(DatabaseCorruptError):
+            list(again.scan(TRAIL, reverse=reverse))
+        with pytest.raises(DatabaseCorruptError) if damaged != [250] else nullcontext():
+            again.first_key_outside()
 
 
 def test_an_area_is_scanned_in_order_within_its_bounds_and_no_further(database: Database) -> None:
