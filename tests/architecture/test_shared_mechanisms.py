@@ -30,6 +30,7 @@ BELOW_THE_FEATURES = ("node/member/followers.py", "node/member/peer_service.py",
             },
             id="a loop that polls: use a Follower",
         ),
+        pytest.param(r"urllib\.request|HTTPS?Connection", {"node/outbound.py"}, id="an HTTP client: use node.outbound"),
         pytest.param(r"peers\.request\(", set(), id="a request by hand: use a PeerService"),
         pytest.param(
             r"sqlite3\.connect\(",
