@@ -22,11 +22,14 @@ VERSION_2 = "57ff151"
 """A late program of release 0.4.0. It knows protocol version 2, and a draft of version 3."""
 VERSION_3 = "fcc61741"
 """The last program that knows no more than protocol version 3: release 0.5.0."""
+VERSION_4 = "e06513fe"
+"""The last program that knows no more than protocol version 4: release 0.6.0."""
 COMMITS = {
     VERSION_0: "77cfba0e92bca8d1bb9028284cd93a01c87f7a30",
     VERSION_1: "cfeebc1ae8c856768b24d04a1221b677c4d68e71",
     VERSION_2: "57ff1517cf3d0ce7f5d3f65bdf65027167eca2c5",
     VERSION_3: "fcc617413093b6f4ef84a7d3d292fe58e27f748d",
+    VERSION_4: "e06513fe1ce59ac7a74cbcdc2b35d3ac7a3aa939",
 }
 
 
