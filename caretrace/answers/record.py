@@ -3,7 +3,7 @@
 from msgspec import UNSET, Struct
 
 from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
-from caretrace.answers.source import SourceGap
+from caretrace.answers.gaps import RecordGap
 
 
 class Record(Struct, kw_only=True):
@@ -47,7 +47,7 @@ class RecordPage(Struct, kw_only=True):
     records: list[Record]
     next: str | None = None
     withheld: Omittable[bool] = UNSET
-    incomplete: Omittable[list[SourceGap]] = UNSET
+    incomplete: Omittable[list[RecordGap]] = UNSET
 
 
 class CategoryCount(Struct, kw_only=True):
@@ -80,7 +80,7 @@ class RecordOverview(Struct, kw_only=True):
     has_copies: bool
     in_summary: int
     records: list[OverviewRecord]
-    incomplete: Omittable[list[SourceGap]] = UNSET
+    incomplete: Omittable[list[RecordGap]] = UNSET
 
 
 class RecordRelease(Struct, kw_only=True):

@@ -3,28 +3,10 @@
 from msgspec import Struct
 
 from caretrace.answers.fields import Did, Id, Time
+from caretrace.answers.gaps import RecordGap
 
-_CAUSES = {
-    "copying": "{member} is still copying {types} from its EHR; try again in a few seconds",
-    "unreachable": "{member} or its EHR does not answer, so {types} may be missing or outdated",
-    "refused": "{member} has {types} in its EHR that could not be copied; ask that hospital",
-}
-
-
-class SourceGap(Struct, kw_only=True):
-    """A patient's file may lack resources of some ``types`` that a hospital's EHR has. No types stand for all.
-
-    The ``cause`` is ``copying``, ``unreachable`` or ``refused``.
-    """
-
-    member: str
-    cause: str
-    types: list[str]
-
-    def words(self) -> str:
-        """Say what is missing, and what to do."""
-        text = _CAUSES.get(self.cause, "{member} has not given all {types}")
-        return text.format(member=self.member, types=f"records ({', '.join(self.types)})" if self.types else "records")
+SourceGap = RecordGap
+"""Its name in release 0.6.0."""
 
 
 class SourceStatus(Struct, kw_only=True):

@@ -12,7 +12,7 @@ import msgspec
 import trio
 from starlette.responses import Response
 
-from caretrace.answers.source import SourceGap
+from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.access import READS_MAX
 from caretrace.protocol.codes import CATEGORIES
 from node.api.replies import ProblemError
@@ -61,7 +61,7 @@ class _Result:
     problems: dict[str, ProblemError] = field(default_factory=dict)
     unsearched: list[str] = field(default_factory=list)
     unnamed: list[str] = field(default_factory=list)
-    gaps: list[SourceGap] = field(default_factory=list)
+    gaps: list[RecordGap] = field(default_factory=list)
     following: Rank | None = None
 
 
@@ -157,16 +157,12 @@ class _Scan:
                 return
             limit, is_first = max(limit, READS_MAX), False
 
-    def _concerning(self, gaps: Iterable[SourceGap]) -> list[SourceGap]:
+    def _concerning(self, gaps: Iterable[RecordGap]) -> list[RecordGap]:
         """Return the gaps that may hide a match. Every record has a DocumentReference."""
         kind = self._asked.kind
         if self._named or kind == DOCUMENT:
             return [] if self._named else [*gaps]
-        return [
-            SourceGap(member=each.member, cause=each.cause, types=[kind])
-            for each in gaps
-            if kind in (each.types or [kind])
-        ]
+        return [msgspec.structs.replace(each, types=[kind]) for each in gaps if each.concerns(kind)]
 
     async def _open(self, candidates: list[Candidate], result: _Result) -> None:
         """Open records, and add those that match to the result."""

@@ -14,8 +14,8 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
+from caretrace.answers.gaps import RecordGap
 from caretrace.answers.record import Record
-from caretrace.answers.source import SourceGap
 from caretrace.keys.did import DidError, parse_did
 from caretrace.protocol.access import READS_MAX
 from caretrace.protocol.codec import Code, DecodeError, Uint
@@ -380,7 +380,7 @@ class Candidates(msgspec.Struct, frozen=True, kw_only=True):
     sorted: tuple[Candidate, ...]
     unsorted: tuple[Candidate, ...]
     goes_on: bool
-    gaps: tuple[SourceGap, ...] = ()
+    gaps: tuple[RecordGap, ...] = ()
 
 
 class ConsentRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -8,7 +8,7 @@
 | ``progress`` | stores what was copied of each file, and what was refused |
 | ``intake`` | hands resources to ``node.records.filing``, and withdraws deleted ones |
 | ``pulls`` | brings one file in step with the EHR. ``followers`` decides when |
-| ``gaps`` | tells searches, also those of other hospitals, what a file still lacks |
+| ``lacks`` | works out what a file lacks. ``gaps`` tells searches, also those of other hospitals |
 | ``mllp`` | receives HL7 version 2. ``admissions`` acts on each message |
 | ``bulk`` | fetches a Bulk Data export, and sorts its lines by patient. ``exports`` files them at the node |
 | ``parts`` | connects all of these |

@@ -14,10 +14,11 @@ from node.source.directory import Directory
 from node.source.ehr import Ehr, wait
 from node.source.exports import Exports
 from node.source.followers import FirstFacts, Refreshes, WholeFiles
-from node.source.gaps import Gaps, Lack
+from node.source.gaps import Gaps
 from node.source.intake import Intake
+from node.source.lacks import Lack, lack_of, lacks_by_problems
 from node.source.mllp import Listener
-from node.source.progress import HOSPITAL, STAY_UNREAD, WHOLE_FILE, Problem, ProgressStore
+from node.source.progress import HOSPITAL, Problem, ProgressStore
 from node.source.pulls import Pulls
 
 STALE_PERIODS = 2
@@ -76,11 +77,10 @@ class Source:
         if due and patient not in self.pulls.failures:
             self.files.turns.urgent.add(patient)
             self.first.want(patient)
-        problems = (await self.progress.of(patient)).problems
-        refused = tuple(dict.fromkeys(each.kind for each in problems if each.code != STAY_UNREAD))
+        progress = await self.progress.of(patient)
         is_failing = bool(self.ehr.outage) or patient in self.pulls.failures
-        lacks = [Lack("unreachable" if is_failing else "copying", tuple(due))] if due else []
-        return (*lacks, *([Lack("refused", () if WHOLE_FILE in refused else refused)] if refused else ()))
+        waiting = lack_of("unreachable" if is_failing else "copying", due, progress)
+        return (*waiting, *lacks_by_problems(progress.problems))
 
     async def request(self, patient: bytes, answers: dict[str, str]) -> None:
         """Have a whole file compared now, whether or not anybody may read it. ``answers`` settle its questions."""

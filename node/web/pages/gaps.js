@@ -1,22 +1,34 @@
 // Says that a file still lacks records of a hospital's EHR, and asks again until they have arrived.
 import { get } from '../js/node.js';
-import { words } from '../words/words.js';
+import { hasWords, time, words } from '../words/words.js';
 import { h } from './view.js';
 
 const COPYING_MS = 1000;
 const UNREACHABLE_MS = 5000;
+/** The causes of gaps that end by themselves. */
+const PASSING = ['copying', 'outdated', 'unreachable'];
 
-/** @typedef {{ member: string, cause: string, types: string[] }} Gap */
+/** @typedef {{ member: string, cause: string, types: string[], as_of?: string | null, records?: string[] }} Gap */
 /** @typedef {{ kinds: { category: string, count: number }[], incomplete?: Gap[] }} Overview */
 /** @typedef {{ me: object, names: { hospital: (member: string) => string } }} Here */
 
 /** @type {(overview: Overview) => string} */
 const countsOf = ({ kinds }) => kinds.map(({ category, count }) => `${category} ${count}`).join();
 
-/** @type {(here: Here, gaps: Gap[]) => Node[]} */
-const linesOf = ({ names }, gaps) => gaps.map(({ member, cause, types }) => h('p', {},
-  words(`gap.${cause}`, { hospital: names.hospital(member) }),
-  (!types.length || types.includes('AllergyIntolerance')) && [' ', h('strong', {}, words('gap.allergies'))]));
+/**
+ * Tell whether a gap may hide resources of a FHIR type.
+ * @type {(gap: Gap, type: string) => boolean}
+ */
+export const concerns = ({ types }, type) => !types.length || types.includes(type);
+
+/**
+ * Return a paragraph for each gap, also for one whose cause this release does not know.
+ * @type {(here: Here, gaps: Gap[]) => Node[]}
+ */
+export const gapLines = ({ names }, gaps) => gaps.map((gap) => h('p', {},
+  words(hasWords(`gap.${gap.cause}`) ? `gap.${gap.cause}` : 'gap.unknown', { hospital: names.hospital(gap.member) }),
+  gap.as_of && [' ', words('gap.asOf', { time: time(gap.as_of) })],
+  concerns(gap, 'AllergyIntolerance') && [' ', h('strong', {}, words('gap.allergies'))]));
 
 /**
  * Return the warning above a patient's records. It is hidden while nothing is missing.
@@ -32,14 +44,14 @@ export function gapWarning(here, patient, first, onRecords) {
   /** @param {Overview} overview */
   function show(overview) {
     const gaps = overview.incomplete ?? [];
-    const lines = linesOf(here, gaps);
+    const lines = gapLines(here, gaps);
     const text = lines.map((each) => each.textContent).join();
     // A screen reader repeats an alert after each change.
     if (text !== shown) place.replaceChildren(...lines);
     shown = text;
     place.hidden = !gaps.length;
     const causes = gaps.map(({ cause }) => cause);
-    if (causes.some((each) => each !== 'refused')) setTimeout(() => again(overview), causes.includes('copying') ? COPYING_MS : UNREACHABLE_MS);
+    if (causes.some((each) => PASSING.includes(each))) setTimeout(() => again(overview), causes.includes('copying') ? COPYING_MS : UNREACHABLE_MS);
   }
 
   /** @param {Overview} before */

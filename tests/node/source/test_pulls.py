@@ -313,7 +313,7 @@ async def test_nothing_is_copied_unless_it_is_certain_who_the_patient_is(town, p
     await town.north.patient_numbers.learn(PIA.key, [f"{SYSTEM}|4711"], traits_of([patient("p1", "4711")]))
     await copy(town, PENICILLIN, *people)
 
-    assert (await town.search(ALLERGY), await town.problems()) == (([], ["source.refused"]), [("Patient", code)])
+    assert (await town.search(ALLERGY), await town.problems()) == (([], ["source.identity"]), [("Patient", code)])
 
 
 async def test_problems_end_when_nobody_may_read_the_file(town):

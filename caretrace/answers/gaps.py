@@ -1,0 +1,49 @@
+"""What an answer about a patient's records lacks, and how old the hospitals' copies of their EHRs are."""
+
+from msgspec import Struct
+
+from caretrace.answers.fields import Id, Time
+
+_CAUSES = {
+    "copying": "{member} is still copying {what} from its EHR; try again in a few seconds",
+    "outdated": "the EHR of {member} has not answered in time, so {what} may be outdated",
+    "unreachable": "{member} or its EHR does not answer, so {what} may be missing or outdated",
+    "refused": "{member} has {what} in its EHR that could not be copied; ask that hospital",
+    "withheld": "the EHR of {member} has withheld {what}; ask that hospital",
+    "not_copied": "{member} does not copy {what} from its EHR; ask that hospital",
+    "identity": "{member} is not sure who the patient is in its EHR, so {what} may be missing; ask that hospital",
+    "lost": "{member} has lost {what}, or they are damaged; ask that hospital",
+}
+_UNKNOWN = "{member} has not given all {what}; ask that hospital"
+
+
+class RecordGap(Struct, kw_only=True):
+    """An answer may lack facts that the hospital ``member`` has. Treat a ``cause`` that you do not know as a gap too.
+
+    The causes are ``copying``, ``outdated``, ``unreachable``, ``refused``, ``withheld``, ``not_copied``, ``identity``,
+    ``lost`` and ``unknown``. ``types`` are FHIR types; none stand for all. ``as_of`` is when the hospital last read
+    them from its EHR. ``records`` are the missing records, if the ledger has them.
+    """
+
+    member: str
+    cause: str
+    types: list[str]
+    as_of: Time | None = None
+    records: list[Id] = []
+
+    def concerns(self, kind: str) -> bool:
+        """Tell whether resources of a FHIR type may be missing."""
+        return not self.types or kind in self.types
+
+    def words(self) -> str:
+        """Say what is missing, and what to do."""
+        what = f"records ({', '.join(self.types)})" if self.types else "records"
+        text = _CAUSES.get(self.cause, _UNKNOWN).format(member=self.member, what=what)
+        return f"{text}. Its copy is from {self.as_of}" if self.as_of else text
+
+
+class EhrCopy(Struct, kw_only=True):
+    """The hospital ``member`` copies these records from its EHR, and last asked it at ``as_of``."""
+
+    member: str
+    as_of: Time
