@@ -125,6 +125,8 @@ class GatewaySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     reads_per_hour: Annotated[int, msgspec.Meta(ge=1, le=100_000)] = 300
     names: bool = False
     client_id: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    client_auth: Literal["", "client_secret_basic", "client_secret_post"] = ""
+    provider_logout: bool = False
     scope: Annotated[str, msgspec.Meta(max_length=1024)] = "openid profile fhirUser user/*.rs user/Consent.c"
     idle_minutes: Annotated[int, msgspec.Meta(ge=1, le=240)] = 10
     desk_minutes: Annotated[int, msgspec.Meta(ge=5, le=840)] = 60

@@ -76,6 +76,10 @@ class OpenIdProvider:
         """Changes the claims of a login's access tokens. With None, these are opaque."""
         self.id_claims: dict[str, Any] = {}
         """Changes the claims of its ID tokens."""
+        self.forms: list[dict[str, str]] = []
+        """The form of each POST."""
+        self.userinfo: dict[str, dict[str, Any]] = {}
+        """The answers of the userinfo endpoint, by ``Authorization`` header."""
         self.asked: list[str] = []
         """The path of each request."""
         self.answers: dict[str, Any] = {}
@@ -130,6 +134,8 @@ class OpenIdProvider:
             "authorization_endpoint": f"{self.issuer}/authorize",
             "token_endpoint": f"{self.issuer}/token",
             "revocation_endpoint": f"{self.issuer}/revoke",
+            "userinfo_endpoint": f"{self.issuer}/userinfo",
+            "end_session_endpoint": f"{self.issuer}/logout",
             "response_types_supported": ["code"],
             "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": ["ES256"],
@@ -148,6 +154,8 @@ class OpenIdProvider:
         if self.access_claims is not None:
             usual: dict[str, Any] = {"scope": asked["scope"], "client_id": client, "auth_time": stated_s}
             token = self.token(user, audience, **usual | self.access_claims)
+        person = STAFF[user]
+        self.userinfo[f"Bearer {token}"] = {"sub": f"staff-{user}", "name": person.name, "groups": [person.role]}
         answer = {"access_token": token, "token_type": "Bearer", "expires_in": self.lifetime_s, "scope": asked["scope"]}
         answer["refresh_token"] = again = secrets.token_urlsafe(16)
         self.codes[again] = {name: value for name, value in asked.items() if name not in ("code_challenge", "nonce")}
@@ -162,12 +170,17 @@ class _Handler(BaseHTTPRequestHandler):
         path, query = urlsplit(self.path).path, dict(parse_qsl(urlsplit(self.path).query, keep_blank_values=True))
         provider = self._provider()
         provider.asked.append(path)
-        if path in provider.answers:
-            self._answer(provider.answers[path])
+        if self.path in provider.answers or path in provider.answers:
+            self._answer(provider.answers.get(self.path) or provider.answers[path])
         elif path == "/.well-known/openid-configuration":
             self._answer(provider.discovery())
         elif path == "/jwks":
             self._answer(provider.key_set())
+        elif path == "/userinfo":
+            about = provider.userinfo.get(self.headers.get("authorization", ""))
+            self._answer(about or {"error": "invalid_token"}, 200 if about else 401)
+        elif path == "/logout":
+            self._answer(b"", 302, {"Location": query["post_logout_redirect_uri"]})
         elif path == "/any-token":
             self._answer({"access_token": _any_token(provider, query)})
         elif path == "/authorize" and "login_hint" in query:
@@ -188,6 +201,7 @@ class _Handler(BaseHTTPRequestHandler):
         form = dict(parse_qsl(self.rfile.read(int(self.headers.get("content-length", 0))).decode()))
         provider = self._provider()
         provider.asked.append(self.path)
+        provider.forms.append(form)
         if provider.client_authorization not in (None, self.headers.get("authorization", "")):
             answer: Any = {"error": "invalid_client"}
         elif self.path == "/revoke":

@@ -27,7 +27,7 @@ from node.api.security_log import SecurityLog
 from node.api.web_pages import FOLDER, HEADERS, WebPages
 from node.config import without_default_port
 from node.gateway.token_socket import Answer, TokenSocket, decoded, refusal
-from node.logins.messages import CONFIGURATION, ID_TOKEN_HEADERS, STAFF, Configuration, StaffLogin
+from node.logins.messages import ACCESS_TOKEN_HEADER, CONFIGURATION, ID_TOKEN_HEADERS, STAFF, Configuration, StaffLogin
 from node.logins.openid_client import BACK, TEST_STATE, Attempt, OpenIdClient, Tokens
 from node.logins.provider import ProviderError
 from node.logins.tokens import TokenError
@@ -175,9 +175,10 @@ class StaffPages(Entrance):
     async def _send(
         self, client: OpenIdClient, tokens: Tokens, method: str, target: str, body: bytes, headers: Mapping[str, str]
     ) -> Answer:
-        token, is_id_token = client.proof(tokens)
-        headers = {**headers, **(ID_TOKEN_HEADERS if is_id_token else {})}
-        return await self._node.send(token, method, target, body=body, headers=headers)
+        proof = client.proof(tokens)
+        if proof.is_id_token:
+            headers = {**headers, **ID_TOKEN_HEADERS, ACCESS_TOKEN_HEADER: proof.access_token}
+        return await self._node.send(proof.token, method, target, body=body, headers=headers)
 
     def _failed(self, request: Request, problem: ProblemError | ProviderError | TokenError) -> Response:
         """Send the browser to the page that explains a failed login. The log has the details for the operator."""
@@ -222,7 +223,14 @@ class StaffPages(Entrance):
 
     @route("DELETE /session", reveals=Reveals.NOTHING, tokens=True)
     async def _sign_out(self, request: Request, client: OpenIdClient) -> Response:
-        session, response = request.scope["staff_session"], reply(dict[str, str]())
+        """End the session. With ``next``, the page goes to that address, which ends the provider's session too."""
+        session, answer = request.scope["staff_session"], dict[str, str]()
+        if client.pages.provider_logout:
+            try:
+                answer["next"] = client.logout_address(session.tokens)
+            except ProviderError as error:
+                log.warning("gateway.provider_logout is set, but the provider's session goes on: %s", error)
+        response = reply(answer)
         del self._sessions[_session_id(request, client)]
         self.events.write("logout", request.scope)
         _set_cookie(response, client, "session", "", "Strict", 0)

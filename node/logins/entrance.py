@@ -20,7 +20,7 @@ from node.api.replies import (
 from node.api.rights import Caller, limit_to_member
 from node.api.routes import OFFICE_HEADER, Route, RouteTable, Scopes
 from node.api.services import Services
-from node.logins.messages import ID_TOKEN_HEADERS
+from node.logins.messages import ACCESS_TOKEN_HEADER, ID_TOKEN_HEADERS
 from node.logins.offices import Offices
 from node.logins.people import (
     People,
@@ -65,7 +65,9 @@ class TokenEntrance(NodeEntrance):
             yield
             return
         is_id_token = ID_TOKEN_HEADERS.items() <= dict(request.headers).items()
-        request.scope["login"] = login = await self._authentication.find_login(header or "", is_id_token=is_id_token)
+        request.scope["login"] = login = await self._authentication.find_login(
+            header or "", is_id_token=is_id_token, access_token=request.headers.get(ACCESS_TOKEN_HEADER, "")
+        )
         request.scope["who"] = {"user": login.subject if isinstance(login, Login) else "", "client": login.client}
         # An EHR may send thirty requests of one person at once. They must not delay other people.
         who = f"{login.issuer} {login.subject}".encode() if isinstance(login, Login) else b""

@@ -62,6 +62,8 @@ STAFF = "/staff"
 """POST without a body: returns ``StaffLogin``. It requires a token of the pages' client."""
 ID_TOKEN_HEADERS = {"caretrace-token": "id"}
 """With these, the bearer token is an ID token of the pages' client. The FHIR server never sends them."""
+ACCESS_TOKEN_HEADER = "caretrace-access-token"  # noqa: S105 - a header's name
+"""Beside an ID token: the access token of the same login, with which the node asks the provider's userinfo."""
 CONTENT = "/v1/accesses/{access}/content"
 """GET: the ciphertext of a permitted record, as docs/http.md says."""
 
@@ -112,6 +114,8 @@ class PagesSettings(msgspec.Struct, frozen=True, kw_only=True):
     ca: str = ""
     audiences: tuple[str, ...] = ()
     parameters: dict[str, str] | None = None
+    client_auth: str = ""
+    provider_logout: bool = False
 
 
 class Configuration(msgspec.Struct, frozen=True, kw_only=True):

@@ -6,9 +6,8 @@ from base64 import b64encode, urlsafe_b64encode
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from hashlib import sha256
-from typing import Any, NamedTuple, Self
+from typing import Any, Self
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -16,15 +15,18 @@ import trio
 
 from node.config import is_private_address
 from node.logins.messages import PagesSettings
-from node.logins.provider import ProviderError, ProviderRefusedError, fetch, oauth_error
+from node.logins.provider import Proof, ProviderError, ProviderRefusedError, fetch, oauth_error
 from node.logins.tokens import LEEWAY_S, Claims, TokenError, decode_claims, is_audience, read_signed
 
 log = logging.getLogger("caretrace.gateway")
 
 BACK = "/login/back"
 """The path to which the provider sends the browser after a login."""
+SIGNED_OUT = "/?out"
+"""The page that says that nobody is logged in."""
 TEST_STATE = "test."
 """The beginning of the ``state`` of ``caretrace login test``, whose code the gateway leaves alone."""
+_IN_HEADER, _IN_BODY = "client_secret_basic", "client_secret_post"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,13 +72,6 @@ class Tokens(msgspec.Struct, frozen=True):
     id_token: str | None = None
 
 
-class Proof(NamedTuple):
-    """The token that proves a login to the node."""
-
-    token: str
-    is_id_token: bool
-
-
 @dataclass(frozen=True, slots=True)
 class OpenIdClient:
     """The pages' client at the provider. Without a ``secret`` it is a public client.
@@ -105,8 +100,19 @@ class OpenIdClient:
             "code_challenge": _base64_digest(attempt.value("verifier")),
             "code_challenge_method": "S256",
         }
-        address = self._address("authorization_endpoint")
-        return f"{address}{'&' if '?' in address else '?'}{urlencode(self._parameters | query)}"
+        return _with_query(self._address("authorization_endpoint"), self._parameters | query)
+
+    def logout_address(self, tokens: Tokens) -> str:
+        """Return the address at which a person's session at the provider ends (OpenID Connect RP-Initiated Logout).
+
+        Providers want the ID token in it. It opens nothing there, and the gateway accepts none from outside.
+
+        Raises:
+            ProviderError: the provider names no such address.
+        """
+        query = {"client_id": self.pages.client_id, "post_logout_redirect_uri": self.pages.url + SIGNED_OUT}
+        hint = {"id_token_hint": tokens.id_token} if tokens.id_token else {}
+        return _with_query(self._address("end_session_endpoint"), query | hint)
 
     async def redeem(self, attempt: Attempt, answer: Mapping[str, str], now_s: int) -> Tokens:
         """Return the tokens of a login. ``answer`` is the query with which the provider has sent the browser back.
@@ -147,8 +153,8 @@ class OpenIdClient:
         with suppress(TokenError):
             stated = decode_claims(read_signed(tokens.access_token).payload, Claims).aud
             if is_audience(self.pages.audiences or (f"{self.pages.url}/fhir",), stated):
-                return Proof(tokens.access_token, is_id_token=False)
-        return Proof(tokens.id_token or "", is_id_token=True)
+                return Proof(tokens.access_token)
+        return Proof(tokens.id_token or "", is_id_token=True, access_token=tokens.access_token)
 
     async def refresh(self, refresh_token: str) -> Tokens:
         """Return new tokens, with the refresh token that is valid from now on.
@@ -187,21 +193,34 @@ class OpenIdClient:
         return tokens
 
     async def _post(self, endpoint: str, form: dict[str, str]) -> bytes:
-        headers = {}
-        if self.secret:
-            pair = f"{quote(self.pages.client_id, safe='')}:{quote(self.secret, safe='')}"
-            headers["Authorization"] = f"Basic {b64encode(pair.encode()).decode()}"
-        body = urlencode(form | {"client_id": self.pages.client_id}).encode()
+        """Send a form as this client. Okta refuses a request that names the client in both header and body."""
+        address, client = self._address(endpoint), self.pages.client_id
+        if self.secret and not self._posts_secret:
+            pair = f"{quote(client, safe='')}:{quote(self.secret, safe='')}"
+            headers = {"Authorization": f"Basic {b64encode(pair.encode()).decode()}"}
+        else:
+            form, headers = form | {"client_id": client} | ({"client_secret": self.secret} if self.secret else {}), {}
         try:
-            return await trio.to_thread.run_sync(partial(fetch, self._address(endpoint), self.pages.ca, body, headers))
+            return await trio.to_thread.run_sync(fetch, address, self.pages.ca, urlencode(form).encode(), headers)
         except ProviderRefusedError as error:
             raise TokenError("login.refused", str(error)) from None
+
+    @property
+    def _posts_secret(self) -> bool:
+        if self.pages.client_auth:
+            return self.pages.client_auth == _IN_BODY
+        offered = self.document.get("token_endpoint_auth_methods_supported")
+        return isinstance(offered, list) and _IN_BODY in offered and _IN_HEADER not in offered
 
     def _address(self, endpoint: str) -> str:
         address = str(self.document.get(endpoint, ""))
         if not is_private_address(address):
             raise ProviderError(f"{self.issuer} has named no {endpoint} with https://")
         return address
+
+
+def _with_query(address: str, query: Mapping[str, str]) -> str:
+    return f"{address}{'&' if '?' in address else '?'}{urlencode(query)}"
 
 
 def _base64_digest(text: str) -> str:

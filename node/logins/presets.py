@@ -41,7 +41,7 @@ PRESETS: Mapping[str, Preset] = {
     # Its ``sub`` differs between applications. Access tokens last 60 to 90 minutes, and ``iat`` may be 5 minutes early.
     "entra": Preset(
         scope="openid profile offline_access",
-        parameters={"prompt": "login"},
+        parameters={"prompt": "login", "max_age": "0"},
         role_claims=("roles", "groups"),
         person_claim="oid",
         token_minutes=95,
@@ -112,6 +112,8 @@ def pages_settings(settings: GatewaySettings, ca: str) -> PagesSettings:
         idle_s=60 * settings.idle_minutes,
         ca=ca,
         audiences=audiences,
+        client_auth=settings.client_auth,
+        provider_logout=settings.provider_logout,
         parameters={name: value for name, value in parameters.items() if value},
     )
 

@@ -17,7 +17,7 @@ from joserfc.jwk import ECKey, KeySet, OKPKey, RSAKey
 
 from node.config import ConfigError, Home, ProgramSettings
 from node.logins.messages import NAMED_SCOPES, IssuedToken, grants, is_scope
-from node.logins.provider import KnownProvider
+from node.logins.provider import KnownProvider, Proof
 from node.logins.tokens import (
     LEEWAY_S,
     Login,
@@ -237,10 +237,13 @@ class Authentication:
     provider: KnownProvider | None
     programs: Programs
 
-    async def find_login(self, header: str, *, is_id_token: bool = False) -> Login | ProgramLogin:
+    async def find_login(
+        self, header: str, *, is_id_token: bool = False, access_token: str = ""
+    ) -> Login | ProgramLogin:
         """Return the person or program whose token is in a request's ``Authorization`` header.
 
-        ``is_id_token``: the pages for staff say that they send the ID token of their client.
+        ``is_id_token``: the pages for staff say that they send the ID token of their client. The
+        ``access_token`` of the same login then opens the provider's userinfo.
 
         Raises:
             TokenError: the token is missing or not valid.
@@ -255,7 +258,7 @@ class Authentication:
             raise TokenError(
                 "token.issuer", "people cannot log in here: config.toml names no provider (gateway.issuer)"
             )
-        return await self.provider.check(token.strip(), is_id_token=is_id_token)
+        return await self.provider.check(Proof(token.strip(), is_id_token, access_token))
 
 
 def may(login: Login | ProgramLogin, resource_type: str, acts: str) -> bool:

@@ -96,7 +96,7 @@ from node.logins.people import (
 )
 from node.logins.presets import pages_settings, people_rules
 from node.logins.programs import Authentication, ProgramLogin, Programs, TokenRequestError, load_programs
-from node.logins.provider import AGAIN_S, KnownProvider, ProviderError, authority, discover
+from node.logins.provider import AGAIN_S, KnownProvider, ProviderError, authority, provider_of
 from node.logins.tokens import Login, ScopeError, TokenError
 from node.member.owed_calls import OwedCalls
 from node.metrics import Metrics
@@ -433,8 +433,7 @@ def create_token_socket(
 
     about, provider = _configuration(home, settings, services), None
     if settings.issuer:
-        ca = home.resolve(settings.ca) if settings.ca else None
-        provider = KnownProvider(lambda: discover(settings.issuer, ca), people_rules(settings), wall_s)
+        provider = KnownProvider(partial(provider_of, home, settings), people_rules(settings), wall_s)
     programs = Programs(load_programs(home, settings.programs), about.token_url, wall_s)
     folder = Folder(home.logins_folder)
     on_new = partial(watch_new_people, metrics, settings.new_people_per_day)

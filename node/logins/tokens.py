@@ -123,8 +123,6 @@ class Claims(RegisteredClaims, frozen=True, kw_only=True):
     scope: str | tuple[str, ...] = ""
     scp: str | tuple[str, ...] = ""
     fhir_user: str = msgspec.field(default="", name="fhirUser")
-    caretrace_role: Any = None
-    subject_role: Any = None
     extensions: Any = None
     auth_time: int | float | str | None = None
     acr: str | int = ""
@@ -166,13 +164,17 @@ class _Registry(JWSRegistry):
 _REGISTRY = _Registry(strict_check_header=False)
 
 
-def check_token(token: str, keys: KeySet, rules: PeopleRules, now_s: float, *, is_id_token: bool = False) -> Login:
+def check_token(
+    token: str, keys: KeySet, rules: PeopleRules, now_s: float, *, is_id_token: bool = False, userinfo: bytes = b""
+) -> Login:
     """Return the login that an access token proves, or an ID token for the pages' client.
+
+    ``userinfo`` is the provider's answer about the same person. It then states their roles and name.
 
     Raises:
         TokenError: the token is not valid. After ``token.unknown_key`` or ``token.signature``, try newer keys.
     """
-    found = PersonToken(token, rules, is_id_token=is_id_token)
+    found = PersonToken(token, rules, is_id_token=is_id_token, userinfo=userinfo)
     found.check_issuer()
     verify_signature(found.signed, keys)
     found.check_kind()
@@ -192,7 +194,7 @@ def check_token(token: str, keys: KeySet, rules: PeopleRules, now_s: float, *, i
         expires_s=expires_s,
         logged_in_s=found.claims.logged_in_s,
         acr=str(found.claims.acr),
-        name=one_line(found.claims.name),
+        name=found.name,
         no_roles="" if roles else found.no_roles(),
     )
 
@@ -203,12 +205,14 @@ class PersonToken:
     Only ``check_token`` applies all of them, and verifies the signature.
     """
 
-    def __init__(self, token: str, rules: PeopleRules, *, is_id_token: bool) -> None:
-        """Parse a token."""
+    def __init__(self, token: str, rules: PeopleRules, *, is_id_token: bool, userinfo: bytes = b"") -> None:
+        """Parse a token, and the provider's ``userinfo`` about its person."""
         self.signed = read_signed(token)
         self.claims = decode_claims(self.signed.payload, Claims)
         self.fields = decode_claims(self.signed.payload, dict[str, Any])
         self.client = self.claims.client or (rules.pages_client if is_id_token else "")
+        self._profile = _userinfo_of(self.claims.sub, userinfo) if userinfo else self.fields
+        self.name = one_line(self.claims.name) or one_line(self._profile.get("name"))
         self._rules = rules
         self._is_id_token = is_id_token
         self._is_of_pages = bool(self.client) and self.client == rules.pages_client
@@ -289,10 +293,9 @@ class PersonToken:
 
     def roles(self) -> tuple[str, ...]:
         """Return the roles and groups that the provider states."""
-        claims = self.claims
-        usual = claims.caretrace_role or claims.subject_role or _iua(claims.extensions).get("subject_role")
-        names = self._rules.role_claims
-        return tuple(_codes([_claim(self.fields, name) for name in names] if names else usual))
+        stated, names = self._profile.get, self._rules.role_claims
+        usual = stated("caretrace_role") or stated("subject_role") or _iua(stated("extensions")).get("subject_role")
+        return tuple(_codes([_claim(self._profile, name) for name in names] if names else usual))
 
     def no_roles(self) -> str:
         """Say where roles were looked for. Entra ID sends a link instead of more than 200 groups."""
@@ -309,6 +312,17 @@ class PersonToken:
         stated = self.claims.scope or self.claims.scp
         names = stated.split() if isinstance(stated, str) else stated
         return tuple(scope for name in names for scope in self._rules.scopes.get(name, name).split())
+
+
+def _userinfo_of(subject: str, userinfo: bytes) -> dict[str, Any]:
+    """Attack: a colleague's access token gives somebody the colleague's roles (OpenID Connect Core, 5.3.2)."""
+    try:
+        fields = decode_claims(userinfo, dict[str, Any])
+    except TokenError:
+        raise TokenError("token.malformed", "the provider's userinfo is not JSON; let it answer unsigned") from None
+    if not subject or fields.get("sub") != subject:
+        raise TokenError("token.subject", "the provider's userinfo is about another person than the ID token (sub)")
+    return fields
 
 
 def _claim(fields: Any, name: str) -> Any:

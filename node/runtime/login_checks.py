@@ -13,10 +13,10 @@ import trio
 
 from node.config import Config, ConfigError, GatewaySettings, Home
 from node.logins.messages import grants
-from node.logins.openid_client import BACK, TEST_STATE, Attempt, OpenIdClient, Proof, Tokens
+from node.logins.openid_client import BACK, SIGNED_OUT, TEST_STATE, Attempt, OpenIdClient, Tokens
 from node.logins.presets import PRESETS, pages_settings, people_rules
 from node.logins.programs import load_programs
-from node.logins.provider import Provider, ProviderError, authority, check_login, discover, rules_for
+from node.logins.provider import Proof, Provider, ProviderError, check_login, fetch_userinfo, provider_of, rules_for
 from node.logins.tokens import (
     FRESH_LOGIN_S,
     LEEWAY_S,
@@ -58,7 +58,7 @@ def check_gateway(home: Home, config: Config) -> Check:
     if not settings.issuer:
         return Check("gateway", "doubtful", "nobody can log in: the settings name no provider (issuer)", _PAGE)
     try:
-        discover(settings.issuer, home.resolve(settings.ca) if settings.ca else None)
+        provider_of(home, settings)
     except ProviderError as error:
         is_ours = "gateway.ca" in str(error)
         return Check("gateway", "bad", str(error), _PAGE if is_ours else "ask who runs the OpenID provider")
@@ -73,10 +73,9 @@ def check_pages_login(home: Home, settings: GatewaySettings, secret: str, visit:
 
     ``visit`` lets a person log in at an address, and returns the address at which their browser has ended.
     """
-    ca = home.resolve(settings.ca) if settings.ca else None
     try:
-        provider = discover(settings.issuer, ca)
-        client = OpenIdClient(settings.issuer, provider.document, pages_settings(settings, authority(ca)), secret)
+        provider = provider_of(home, settings)
+        client = OpenIdClient(settings.issuer, provider.document, pages_settings(settings, provider.ca), secret)
         attempt = Attempt.begin(int(time.time()), "")
         answer = _answer_in(visit(client.login_address(attempt, TEST_STATE)), attempt)
         tokens = trio.run(client.redeem, attempt, answer, int(time.time()))
@@ -91,16 +90,18 @@ def check_pages_login(home: Home, settings: GatewaySettings, secret: str, visit:
         trio.run(client.revoke, tokens.refresh_token)
     else:
         checks.append(trio.run(_check_renewal, client, tokens, provider, settings))
+    if settings.provider_logout:
+        checks.append(_check_logout(client))
     return Report([Check("login", "good", f"the pages use {kind}"), *checks], claims)
 
 
 def check_access_token(home: Home, settings: GatewaySettings, token: str) -> Report:
     """Check an access token that the hospital's software has got for a person."""
     try:
-        provider = discover(settings.issuer, home.resolve(settings.ca) if settings.ca else None)
+        provider = provider_of(home, settings)
     except ProviderError as error:
         return Report([Check("provider", "bad", str(error), "check gateway.issuer and gateway.ca")], {})
-    return _check_proof(Proof(token, is_id_token=False), provider, settings, is_for_pages=False)
+    return _check_proof(Proof(token), provider, settings, is_for_pages=False)
 
 
 def _answer_in(address: str, attempt: Attempt) -> dict[str, str]:
@@ -120,9 +121,20 @@ def _login_remedy(error: TokenError, settings: GatewaySettings, secret: str) -> 
         return "compare the clocks, and check that the provider asks for the password at each login"
     if "invalid_grant" in str(error):
         return "run the command again, and paste the address at once: its code may last only a minute"
+    if "invalid_client" in str(error) and not secret:
+        return "check gateway.client_id, and add --client-secret FILE"
     if "invalid_client" in str(error):
-        return "check gateway.client_id, and " + ("the client's secret" if secret else "add --client-secret FILE")
+        other = "client_secret_basic" if settings.client_auth == "client_secret_post" else "client_secret_post"
+        return f'check gateway.client_id, and the client\'s secret; or try gateway.client_auth = "{other}"'
     return "check the client at the provider, gateway.scope and [gateway.parameters]"
+
+
+def _check_logout(client: OpenIdClient) -> Check:
+    try:
+        client.logout_address(Tokens())
+    except ProviderError as error:
+        return Check("logout", "bad", str(error), "switch the provider's logout on, or remove gateway.provider_logout")
+    return Check("logout", "good", f"offered; the provider must allow the return to {client.pages.url}{SIGNED_OUT}")
 
 
 async def _check_renewal(client: OpenIdClient, tokens: Tokens, provider: Provider, settings: GatewaySettings) -> Check:
@@ -133,8 +145,7 @@ async def _check_renewal(client: OpenIdClient, tokens: Tokens, provider: Provide
         return Check("renewal", "doubtful", f"the provider sent no refresh token: {locks}", remedy)
     try:
         tokens = await client.refresh(tokens.refresh_token)
-        token, is_id_token = client.proof(tokens)
-        check_login(token, provider, people_rules(settings), time.time(), is_id_token=is_id_token)
+        check_login(client.proof(tokens), provider, people_rules(settings), time.time())
     except (ProviderError, TokenError) as error:
         return Check("renewal", "doubtful", f"{error}: {locks}", "let the client use refresh tokens")
     finally:
@@ -143,11 +154,19 @@ async def _check_renewal(client: OpenIdClient, tokens: Tokens, provider: Provide
 
 
 def _check_proof(proof: Proof, provider: Provider, settings: GatewaySettings, *, is_for_pages: bool) -> Report:
+    read = partial(PersonToken, proof.token, rules_for(provider, people_rules(settings)), is_id_token=proof.is_id_token)
     try:
-        token = PersonToken(proof.token, rules_for(provider, people_rules(settings)), is_id_token=proof.is_id_token)
+        token = read()
     except TokenError as error:
         return Report([Check("token", "bad", str(error), f"let the provider send a signed JWT; {_PAGE}")], {})
-    return Report(list(_TokenChecks(token, provider, settings, is_for_pages=is_for_pages)), token.fields)
+    checks = []
+    try:
+        if not token.roles() and (userinfo := fetch_userinfo(provider, proof)):
+            token = read(userinfo=userinfo)
+            checks.append(Check("userinfo", "good", "the ID token has no role, so the node asks here"))
+    except (ProviderError, TokenError) as error:
+        checks.append(Check("userinfo", "bad", str(error), "let the provider put roles or groups into the ID token"))
+    return Report([*checks, *_TokenChecks(token, provider, settings, is_for_pages=is_for_pages)], token.fields)
 
 
 class _TokenChecks:
@@ -242,7 +261,7 @@ class _TokenChecks:
         return Check("auth_time", "good", f"{ago_s} s ago; an emergency accepts up to {FRESH_LOGIN_S} s")
 
     def _name(self) -> Check:
-        if name := one_line(self._token.claims.name):
+        if name := self._token.name:
             return Check("name", "good", name)
         remedy = self._advice.get("name", "let the provider put the claim name into this token")
         return Check("name", "doubtful", "the token has no name, so pages and patients see none", remedy)

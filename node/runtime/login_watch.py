@@ -98,12 +98,11 @@ class LoginWatch:
 
     async def _ask_provider(self) -> None:
         # Imported late: only nodes with a provider need the library that reads its keys.
-        from node.logins.provider import ProviderError, discover
+        from node.logins.provider import ProviderError, provider_of
 
         settings, problem = self._config.gateway, ""
         try:
-            ca = self._home.resolve(settings.ca) if settings.ca else None
-            await self._in_thread(partial(discover, settings.issuer, ca))
+            await self._in_thread(partial(provider_of, self._home, settings))
         except ProviderError as error:
             problem = str(error)
         if problem and not self.provider_problem:

@@ -108,7 +108,7 @@ def test_the_operator_finds_the_settings_with_the_login_test(south: Hospital) ->
         south.configure('scope = "openid profile offline_access"\nparameters = { prompt = "login consent" }')
         renewing = south.login_test()
 
-    assert faults(bare) == {"roles": "bad", "name": "doubtful"}
+    assert (faults(bare), bare["userinfo"]["state"]) == ({"renewal": "doubtful"}, "good")
     assert "invalid_client: client authentication failed" in refused["login"]["detail"]
     assert (faults(plain), faults(renewing)) == ({"renewal": "doubtful"}, {})
     assert plain["login"]["detail"] == "the pages use the ID token"

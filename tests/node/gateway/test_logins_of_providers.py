@@ -8,13 +8,16 @@ from typing import Any
 import httpx
 import msgspec
 import pytest
+from starlette.responses import Response
 
 from caretrace.keys.did import encode_did
 from node.config import GatewaySettings
+from node.gateway.staff_pages import StaffPages
+from node.gateway.token_socket import TokenSocket
 from node.logins.messages import ID_TOKEN_HEADERS
 from node.logins.presets import people_rules
 from node.logins.tokens import TokenError, check_token, read_keys
-from testnet.openid_provider import PAGES_CLIENT, ROLES, OpenIdProvider
+from testnet.openid_provider import PAGES_CLIENT, ROLES, OpenIdProvider, new_key
 from tests.support.fhir_gateways import PIA
 from tests.support.logged_in import FHIR, URL, bearer
 from tests.support.served import asking
@@ -53,7 +56,7 @@ async def test_entra_id_logs_in_at_the_pages_and_in_an_app_as_one_person(ward: W
         searched, who = await search(ward, token), (await node.get("/who", headers=bearer(token))).json()
         program = await node.get("/who", headers=bearer(of_program))
 
-    assert asked == {"scope": "openid profile offline_access", "prompt": "login"}
+    assert asked == {"scope": "openid profile offline_access", "prompt": "login", "max_age": "0"}
     assert (told(opened), searched, who["did"]) == (201, 200, pc.who["did"])
     assert told(program) == "token.not_practitioner"
 
@@ -75,7 +78,7 @@ def test_an_access_token_of_entra_ids_version_1_counts_for_its_own_tenant_only(p
 
 
 async def test_two_hundred_groups_fit_and_a_link_to_more_is_named(ward: Ward, caplog: pytest.LogCaptureFixture) -> None:
-    ward.provider.access_claims = None
+    ward.provider.access_claims, ward.provider.answers["/userinfo"] = None, {"sub": "staff-ito"}
     async with ward.running(preset="entra", roles={GROUPS[-1]: "physician"}):
         ward.provider.id_claims = WITHOUT_SMART | {"oid": OID, "groups": GROUPS}
         pc = await ward.pc("ito")
@@ -227,3 +230,68 @@ async def test_the_gateway_leaves_the_code_of_a_test_login_alone(ward: Ward) -> 
 
     assert (page.status_code, "caretrace login test" in page.text) == (200, True)
     assert "/token" not in ward.provider.asked
+
+
+DISCOVERY = "/.well-known/openid-configuration"
+BASIC, POST = "client_secret_basic", "client_secret_post"
+
+
+@pytest.mark.parametrize(
+    ("setting", "offered", "in_body"),
+    [
+        ("", [BASIC, POST], False),
+        ("", None, False),
+        ("", [POST], True),
+        (POST, [BASIC, POST], True),
+        (BASIC, [POST], False),
+    ],
+)
+async def test_a_client_is_named_either_in_the_header_or_in_the_body(ward: Ward, setting, offered, in_body) -> None:
+    ward.provider.answers[DISCOVERY] = ward.provider.discovery() | {"token_endpoint_auth_methods_supported": offered}
+    ward.provider.client_authorization = "" if in_body else "Basic Y2FyZXRyYWNlLXBhZ2VzOnMlMkIx"
+    async with ward.running(client_auth=setting):
+        node = TokenSocket(ward.node.folder / "gateway.sock")
+        pages = StaffPages(Response(status_code=404), node, ward.chain.wall_ms, "s+1")
+        assert await Pc(httpx.ASGITransport(pages), ward.provider).log_in("eva") == "/"
+
+    named = {name: value for name, value in ward.provider.forms[0].items() if name.startswith("client_")}
+    assert named == ({"client_id": PAGES_CLIENT, "client_secret": "s+1"} if in_body else {})
+
+
+async def test_roles_and_name_come_from_userinfo_if_it_is_about_the_same_person(ward: Ward) -> None:
+    ward.provider.access_claims, ward.provider.id_claims = None, WITHOUT_SMART | {"name": None}
+    async with ward.running(role_claim="groups"):
+        pc = await ward.pc("ito")
+        assert told(await pc.send("GET", "/v1/status")) == 200
+        asked = ward.provider.asked.count("/userinfo")
+        ward.provider.answers["/userinfo"] = {"sub": "staff-ito", "groups": ["Arzt"]}
+        colleague = await (await ward.pc()).log_in("kai")
+
+    assert (pc.who["role"], pc.who["name"], asked) == ("physician", "Dr Kenji Ito", 1)
+    assert colleague == "/?failed=token.subject"
+
+
+async def test_entra_id_may_sign_with_a_key_of_the_application(ward: Ward) -> None:
+    provider, own = ward.provider, new_key("application")
+    provider.answers["/jwks"] = provider.key_set()
+    provider.keys = [own]
+    provider.answers[f"{DISCOVERY}?appid={PAGES_CLIENT}"] = provider.discovery() | {
+        "jwks_uri": f"{provider.issuer}/own"
+    }
+    provider.answers["/own"] = provider.key_set()
+    provider.access_claims, provider.id_claims = None, WITHOUT_SMART | {"oid": OID, "roles": ["Arzt"]}
+    async with ward.running(preset="entra"):
+        pc = await ward.pc("ito")
+
+    assert pc.who["role"] == "physician"
+
+
+async def test_signing_out_leads_to_the_providers_logout_only_if_that_is_set(ward: Ward) -> None:
+    answers = []
+    for is_set in (False, True):
+        async with ward.running(provider_logout=is_set):
+            answers.append((await (await ward.pc("ito")).send("DELETE", "/session")).json())
+
+    address = httpx.URL(answers[1]["next"])
+    assert (answers[0], address.path, address.params["post_logout_redirect_uri"]) == ({}, "/logout", f"{URL}/?out")
+    assert address.params["id_token_hint"].count(".") == 2

@@ -15,6 +15,7 @@ from node.logins.presets import people_rules
 from node.logins.provider import (
     ANSWER_BYTES_MAX,
     KnownProvider,
+    Proof,
     Provider,
     ProviderError,
     authority,
@@ -46,7 +47,7 @@ def test_a_private_authority_is_trusted_from_its_file_or_its_text(provider: Open
 async def test_keys_are_fetched_once_for_many_tokens(provider: OpenIdProvider) -> None:
     people = known(provider)
 
-    logins = [await people.check(provider.token(user, FHIR)) for user in ("ito", "ana", "ito")]
+    logins = [await people.check(Proof(provider.token(user, FHIR))) for user in ("ito", "ana", "ito")]
 
     assert [login.role for login in logins] == ["physician", "nurse", "physician"]
     assert provider.asked == ["/.well-known/openid-configuration", "/jwks"]
@@ -57,13 +58,13 @@ async def test_a_new_key_is_fetched_under_any_name_but_not_at_every_token(
     provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch, name: str, code: str
 ) -> None:
     people = known(provider)
-    await people.check(provider.token("ito", FHIR))
+    await people.check(Proof(provider.token("ito", FHIR)))
     provider.keys[:] = [new_key(name)]
 
     with pytest.raises(TokenError) as too_soon:
-        await people.check(provider.token("ito", FHIR))
+        await people.check(Proof(provider.token("ito", FHIR)))
     monkeypatch.setattr(caching, "AGAIN_S", 0)
-    login = await people.check(provider.token("ito", FHIR))
+    login = await people.check(Proof(provider.token("ito", FHIR)))
 
     assert too_soon.value.code == code
     assert "retry-after" in problem_of(too_soon.value).response().headers
@@ -75,11 +76,11 @@ async def test_a_signature_that_fresh_keys_do_not_verify_is_refused_for_good(
     provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     people = known(provider)
-    await people.check(provider.token("ito", FHIR))
+    await people.check(Proof(provider.token("ito", FHIR)))
     monkeypatch.setattr(caching, "AGAIN_S", 0)
 
     with pytest.raises(TokenError) as refused:
-        await people.check(provider.token("ito", FHIR, key=new_key()))
+        await people.check(Proof(provider.token("ito", FHIR, key=new_key())))
 
     assert (refused.value.code, refused.value.retry_after_s) == ("token.signature", None)
     assert provider.asked.count("/jwks") == 2
@@ -89,17 +90,17 @@ async def test_while_the_provider_is_gone_its_last_keys_serve_for_a_day(
     provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     people = known(provider)
-    await people.check(provider.token("ito", FHIR))
+    await people.check(Proof(provider.token("ito", FHIR)))
     provider.answers["/.well-known/openid-configuration"] = {"error": "down"}
     monkeypatch.setattr(caching, "KEYS_FRESH_S", -1)
     monkeypatch.setattr(caching, "AGAIN_S", 0)
 
-    login = await people.check(provider.token("ito", FHIR))
+    login = await people.check(Proof(provider.token("ito", FHIR)))
     monkeypatch.setattr(caching, "KEYS_USABLE_S", -1)
 
     assert login.role == "physician"
     with pytest.raises(ProviderError, match="calls itself"):
-        await people.check(provider.token("ito", FHIR))
+        await people.check(Proof(provider.token("ito", FHIR)))
 
 
 async def test_keys_that_are_too_old_do_not_serve_while_newer_ones_are_fetched(

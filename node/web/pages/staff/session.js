@@ -55,7 +55,8 @@ function showName(who) {
     const answer = await tell(who, 'DELETE');
     if (!answer?.ok && answer?.status !== 401) throw new Trouble('session.not_ended', 'the gateway did not answer');
     tabs.postMessage({ person: null });
-    await leave(null, '/?out');
+    const { next } = answer.ok ? await answer.json() : {};
+    await leave(null, next ?? '/?out');
   });
   byId('logged-in')?.remove();
   byId('top').append(h('span', { id: 'logged-in', class: 'row' }, h('strong', {}, who.name),
