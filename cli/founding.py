@@ -34,9 +34,12 @@ from caretrace.protocol.block import (
 )
 from caretrace.protocol.genesis import (
     GENESIS_BYTES_MAX,
+    KEY_KINDS,
     Genesis,
     GenesisError,
+    Member,
     Parameters,
+    as_rendered,
     check_body,
     encode_body,
     founding_preimage,
@@ -60,6 +63,7 @@ from cli.home import (
     Card,
     NewHome,
     as_owner,
+    card_beside,
     create_home,
     home_option,
     listening_at,
@@ -67,7 +71,7 @@ from cli.home import (
     require_member_name,
     set_retention,
 )
-from cli.layout import facts, table
+from cli.layout import facts, printable
 from cli.options import FILE, FOLDER, allow_fewer, any_case, engine, new_passphrase, passphrase, protocol, signing
 from cli.passphrases import Passphrases
 from cli.running import run_node
@@ -81,6 +85,10 @@ _USUAL_PORT = 4101
 _ANSWER_S = 25
 """How long ``init`` waits for the retention. It is below the 30 s after which pexpect gives up."""
 _YEARS = click.IntRange(0, 200)
+_NOT_APART = (
+    "the organisation key has the node's passphrase, which stays on this server. "
+    "To give it another one, create the home with --organisation-passphrase-file."
+)
 _ABOUT_RETENTION = (
     "Patients can ask for the erasure of a record. If a law requires you to keep records, the node keeps each one for "
     "that many years after the record's year. With 0, it destroys the record at once."
@@ -169,6 +177,10 @@ def init(
             set_retention(wanted, retain_years)
     fields = {"name": name, "home": str(place.path), "card": str(place.card_file), "organisation_key": str(cold)}
     warning = f"TAKE {cold} OFFLINE: it replaces every other key of {name}, and a node never needs it."
+    if not rejoin:
+        warning += f"\nKeep {card_beside(cold)} beside it: found sign compares the draft with it."
+    if passphrases.is_given and wanted.passphrase and wanted.passphrase == wanted.organisation_passphrase:
+        warning += f"\n\nNote: {_NOT_APART}"
     if retain_years is None:
         warning += f"\n\nNote: {RETENTION_UNSET}. Before the first record, {SET_RETENTION}."
     return Answer(fields | {"retain_years": retain_years}, f"{facts(fields.items())}\n\n{warning}")
@@ -266,10 +278,15 @@ def sign_draft(draft: Draft, seed: bytes, public_key: bytes) -> tuple[Draft, str
     Raises:
         CareTraceError: no founder has this key.
     """
+    name = _founder(draft, public_key).name
+    signature = sign(seed, founding_preimage(draft.genesis.chain_id))
+    return Draft(draft.body, draft.genesis, {**draft.signatures, name: signature}), name
+
+
+def _founder(draft: Draft, public_key: bytes) -> Member:
     for member in draft.genesis.body.members:
         if member.organisation_key == public_key:
-            signature = sign(seed, founding_preimage(draft.genesis.chain_id))
-            return Draft(draft.body, draft.genesis, {**draft.signatures, member.name: signature}), member.name
+            return member
     raise CareTraceError("founding.no_founder", "this organisation key does not belong to a founder in the draft")
 
 
@@ -289,7 +306,7 @@ def _load_draft(path: Path) -> Draft:
     genesis = check_body(body)
     draft = Draft(body, genesis, signatures)
     # Founders read the text and sign the bytes, so both must say the same.
-    if draft.render() != data:
+    if draft.render() != as_rendered(data):
         raise GenesisError(f"{path}: its readable text differs from the bytes to be signed")
     for name, signature in signatures.items():
         _check_signature(genesis, name, signature)
@@ -388,34 +405,51 @@ def draft(
 @click.option(
     "--organisation-key", "--key", "key_file", metavar="FILE", type=FILE, required=True, help="Your organisation's key."
 )
-@click.option("--card", metavar="FILE", type=FILE, help="Your card, for comparison.  [the home's, if there is one]")
+@click.option("--card", metavar="FILE", type=FILE, help="Your card.  [the home's, or the one beside the key]")
+@click.option("--yes", is_flag=True, help="Do not ask; you have read the draft.")
 @passphrase
-def sign_genesis(draft_file: Path, key_file: Path, card: Path | None, passphrases: Passphrases) -> Answer:
+def sign_genesis(draft_file: Path, key_file: Path, card: Path | None, yes: bool, passphrases: Passphrases) -> Answer:
     """Sign a draft as a founder, if it describes your organisation correctly.
 
-    The command compares it with your card. The last signature turns the draft into genesis.json.
+    The command compares the draft with your card. In a terminal, it shows the draft and asks before it signs. The last
+    signature turns the draft into genesis.json.
     """
     before = _load_draft(draft_file)
     key = organisation_key(key_file)
-    seed = passphrases.open(key.file, key.name)["organisation"]
-    signed, name = sign_draft(before, seed, key.did)
-    _compare_with_card(signed, name, card)
+    founder = _founder(before, key.did)
+    is_compared = _compare_with_card(founder, card, key_file)
+    is_attended = sys.stdin.isatty() and sys.stderr.isatty() and not yes
+    if is_attended:
+        click.echo(f"{printable(_draft_text(before))}\n", err=True)
+    if not is_compared:
+        note = f"the keys of {founder.name} in the draft were NOT COMPARED with its card. Give --card FILE"
+        click.echo(f"warning: {note}", err=True)
+    # The question for the passphrase is the confirmation. A script that types it expects no other question.
+    asks_passphrase = key.file.is_sealed and not passphrases.is_given
+    if is_attended and not asks_passphrase and not click.confirm(f"Sign this for {founder.name}?", err=True):
+        raise CareTraceError("founding.not_confirmed", "nothing was signed")
+    signed, _ = sign_draft(before, passphrases.open(key.file, key.name)["organisation"], key.did)
     place = _save_draft(signed, draft_file)
     after = "All have signed. Put genesis.json into each home, then: caretrace start"
-    return _draft_answer(signed, place, "Pass it on to those who are missing." if signed.missing else after)
+    answer = _draft_answer(signed, place, "Pass it on to those who are missing." if signed.missing else after)
+    return Answer({**answer.fields, "card_compared": is_compared}, answer.text)
 
 
-def _compare_with_card(draft: Draft, name: str, card: Path | None) -> None:
-    own = card or home_of(None).card_file
-    if card is None and not own.exists():
-        return
-    mine = load_card(own).member()
-    if card is None and mine.name != name:
-        return
-    if mine != draft.genesis.member(name):
-        raise CareTraceError(
-            "founding.card_differs", f"the draft's entry for {name} differs from {own}; nothing was signed"
-        )
+def _compare_with_card(founder: Member, card: Path | None, key_file: Path) -> bool:
+    """Refuse a draft that describes a founder otherwise than their card. Return False if there is no card."""
+    of_home, beside = home_of(None).card_file, card_beside(key_file)
+    if card is None and of_home.exists() and load_card(of_home).name == founder.name:
+        card = of_home
+    if card is None and not beside.exists():
+        return False
+    mine = load_card(card or beside).member()
+    # The node's address and role may have changed since the card was put beside the key.
+    compared = [f"{kind}_key" for kind in KEY_KINDS] + (["name", "addresses", "roles"] if card else [])
+    if differing := [name for name in compared if getattr(mine, name) != getattr(founder, name)]:
+        detail = f"the draft's entry for {founder.name} differs from {card or beside} in {', '.join(differing)}"
+        hint = "ask for a draft with your card; if that card is outdated, give the current one with --card"
+        raise CareTraceError("founding.card_differs", f"{detail}; nothing was signed", hint=hint)
+    return True
 
 
 def _parameters(changes: Sequence[str], usual: Parameters) -> Parameters:
@@ -430,20 +464,35 @@ def _parameters(changes: Sequence[str], usual: Parameters) -> Parameters:
 
 
 def _draft_answer(draft: Draft, place: Path, advice: str) -> Answer:
+    return Answer(_draft_fields(draft) | {"file": str(place)}, f"{_draft_text(draft, file=str(place))}\n\n{advice}")
+
+
+def _draft_fields(draft: Draft) -> dict[str, object]:
     body = draft.genesis.body
-    fields = {
+    return {
         "network": body.name,
         "engine": body.engine,
         "protocol": body.version,
         "chain_id": draft.genesis.chain_id.hex(),
-        "file": str(place),
         "signed": sorted(draft.signatures),
         "missing": draft.missing,
         "tolerance": tolerance(len(draft.genesis.validators.validators), body.engine),
     }
-    rows = [[m.name, m.roles, m.organisation_key.hex()[:16], m.addresses] for m in body.members]
-    members = table(["MEMBER", "ROLE", "ORGANISATION KEY", "ADDRESSES"], rows, "")
-    return Answer(fields, f"{facts(fields.items())}\n\n{members}\n\n{advice}")
+
+
+def _draft_text(draft: Draft, **more: str) -> str:
+    """Return all that the founders sign: the network, its unusual limits, and each member with all keys."""
+    body = draft.genesis.body
+    usual = asdict(usual_parameters(body.engine))
+    limits = {name: value for name, value in body.parameters if value != usual.get(name)}
+    members = [
+        facts(
+            [("member", member.name), ("role", member.roles), ("addresses", member.addresses)]
+            + [(f"{kind}_key", getattr(member, f"{kind}_key").hex()) for kind in KEY_KINDS]
+        )
+        for member in body.members
+    ]
+    return "\n\n".join([facts((_draft_fields(draft) | limits | more).items()), *members])
 
 
 def tolerance(count: int, engine: EngineName = "pbft") -> str:
@@ -570,7 +619,7 @@ def _store_invite(home: Home, data: bytes, found: Invitation) -> None:
         try:
             write_private(home.genesis_file, found.invite.genesis, replace=False)
         except FileExistsError:
-            if home.genesis_file.read_bytes() != found.invite.genesis:
+            if as_rendered(home.genesis_file.read_bytes()) != found.invite.genesis:
                 detail = f"{home.genesis_file} is of another network than the invite"
                 raise CareTraceError("genesis.exists", detail, hint="make another home for it") from None
         # A newer invite may replace an older one, because members move.

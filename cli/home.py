@@ -214,8 +214,15 @@ def create_home(wanted: NewHome) -> Card:
             undo.callback(wanted.organisation_key.unlink)
         undo.callback(_remove_home, home, keep_folder=home.path.exists())
         card = _fill_home(wanted, config, organisation["organisation"])
+        if kept is None:
+            write_private(card_beside(wanted.organisation_key), _card_text(card), replace=True)
         undo.pop_all()
     return card
+
+
+def card_beside(organisation_key: Path) -> Path:
+    """Return the copy of a member's card that stays with its organisation key."""
+    return organisation_key.with_name(f"{organisation_key.stem}.card.json")
 
 
 def set_retention(wanted: NewHome, years: int) -> None:

@@ -20,7 +20,7 @@ from caretrace.client.session import Session
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.merkle.list_tree import IS_COMPILED
-from caretrace.protocol.genesis import GENESIS_BYTES_MAX, load_file
+from caretrace.protocol.genesis import GENESIS_BYTES_MAX, as_rendered, load_file
 from cli.command import Answer, Verb, read_input, show
 from cli.home import (
     PROVE_APPOINTED,
@@ -143,13 +143,13 @@ def _ending_file(home: Home) -> Path:
 
 
 def _place_genesis(home: Home, source: Path) -> None:
-    data = read_input(source, GENESIS_BYTES_MAX)
+    data = as_rendered(read_input(source, GENESIS_BYTES_MAX))
     load_file(data)
     try:
         with as_owner(home.path):
             write_private(home.genesis_file, data, replace=False)
     except FileExistsError:
-        if home.genesis_file.read_bytes() != data:
+        if as_rendered(home.genesis_file.read_bytes()) != data:
             detail = f"{home.genesis_file} belongs to another network than {source}"
             raise CareTraceError("genesis.exists", detail, hint="create another home for it") from None
 

@@ -5,6 +5,7 @@ from the signed bytes and never trusted by itself (docs/spec/genesis.md).
 """
 
 import json
+from codecs import BOM_UTF8
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Annotated, Any
@@ -263,6 +264,11 @@ def _named_member(member: Member) -> dict[str, Any]:
     return {"name": member.name, **keys, "addresses": list(member.addresses), "roles": list(member.roles)}
 
 
+def as_rendered(data: bytes) -> bytes:
+    """Undo what mail and editors do to a genesis file: a byte order mark, Windows line ends, a lost last line end."""
+    return data.removeprefix(BOM_UTF8).replace(b"\r\n", b"\n").removesuffix(b"\n") + b"\n"
+
+
 def load_file(data: bytes) -> Genesis:
     """Read a genesis file and verify every founder's signature.
 
@@ -292,7 +298,7 @@ def _parse_file(data: bytes) -> tuple[bytes, dict[str, bytes]]:
         rendered = render_file(body, signatures)
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError):
         raise GenesisError("not a genesis file") from None
-    if rendered != data:
+    if rendered != as_rendered(data):
         raise GenesisError("the file is not the canonical rendering of what was signed")
     return body, signatures
 

@@ -15,7 +15,7 @@ import pytest
 from caretrace.keys.keyfile import load_key_file
 from tests.support.operated_nodes import Operated
 from tests.support.patience import until
-from tests.support.program import PROGRAM, environment
+from tests.support.program import PROGRAM, caretrace, environment
 
 # Only a program that owns its terminal is sent SIGINT when somebody types Ctrl-C there.
 TAKE_TERMINAL = """
@@ -106,6 +106,20 @@ def test_a_new_passphrase_is_asked_for_twice_and_never_shown(tmp_path: Path) -> 
     assert code == 0
     assert "hunter2" not in screen.seen
     assert set(file.open_secrets(b"hunter2")) == {"signing", "sealing"}
+
+
+def test_a_founder_sees_all_keys_of_a_draft_and_can_decline_to_sign(tmp_path: Path) -> None:
+    caretrace("init", "--name", "north", "--home", "north", "--no-passphrase", folder=tmp_path)
+    caretrace("found", "north/card.json", "--allow-fewer-than-four", folder=tmp_path)
+
+    with terminal("found", "sign", "--key", "north-organisation.key", folder=tmp_path) as screen:
+        screen.wait_for("Sign this for north?")
+        shown = screen.seen
+        screen.type("n\n")
+        code = screen.end()
+
+    assert load_key_file(tmp_path / "north/keys/node.key").public["node"].hex() in shown
+    assert (code, (tmp_path / "genesis.json").exists()) == (1, False)
 
 
 def test_two_passphrases_that_differ_make_no_key(tmp_path: Path) -> None:

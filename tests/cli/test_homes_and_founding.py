@@ -245,6 +245,38 @@ def test_a_founder_signs_no_draft_that_states_their_card_otherwise(tmp_path: Pat
     assert draft.read_bytes() == before
 
 
+def test_a_founder_without_a_home_signs_no_draft_with_another_node_key(tmp_path: Path) -> None:
+    drafted(tmp_path)
+    cards = {name: json.loads((tmp_path / name / "card.json").read_text()) for name in NAMES}
+    (tmp_path / "other.json").write_text(json.dumps(cards["west"] | {"node_key": cards["east"]["node_key"]}))
+    answer_of(caretrace("found", "other.json", "--allow-fewer-than-four", "--out", "d.json", "--json", folder=tmp_path))
+    signing = ("found", "sign", "d.json", "--key", "west-organisation.key", "--json")
+
+    refused = answer_of(caretrace(*signing, folder=tmp_path), 1)["error"]
+    (tmp_path / "west-organisation.card.json").unlink()
+    without_card = caretrace(*signing, folder=tmp_path)
+
+    assert (refused["code"], "in node_key" in refused["message"]) == ("founding.card_differs", True)
+    assert (json.loads(without_card.stdout)["card_compared"], "NOT COMPARED" in without_card.stderr) == (False, True)
+
+
+def test_a_draft_with_windows_line_ends_is_signed(tmp_path: Path) -> None:
+    draft = drafted(tmp_path)
+    draft.write_bytes(draft.read_bytes().replace(b"\n", b"\r\n"))
+
+    answer = answer_of(caretrace("found", "sign", "--key", "north-organisation.key", "--json", folder=tmp_path))
+
+    assert (answer["signed"], answer["card_compared"], b"\r" in draft.read_bytes()) == (["north"], True, False)
+
+
+def test_init_warns_if_the_organisation_key_gets_the_passphrase_of_the_server(tmp_path: Path) -> None:
+    (tmp_path / "hot").write_text("hot secret")
+
+    done = caretrace("init", "--name", "north", "--home", "north", "--passphrase-file", "hot", folder=tmp_path)
+
+    assert "the organisation key has the node's passphrase" in done.stdout
+
+
 def test_what_a_draft_shows_is_what_is_signed_or_nothing_is_signed(tmp_path: Path) -> None:
     draft = drafted(tmp_path)
     draft.write_bytes(draft.read_bytes().replace(b'"permit_s": 600', b'"permit_s": 60'))

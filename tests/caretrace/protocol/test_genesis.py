@@ -17,6 +17,7 @@ from caretrace.protocol.genesis import (
     GenesisError,
     Member,
     Parameters,
+    as_rendered,
     chain_id_of,
     check_body,
     encode_body,
@@ -110,7 +111,12 @@ def test_a_file_with_a_byte_put_in_or_left_out_is_refused(seed: int) -> None:
     for _ in range(500):
         at = generator.randrange(len(FILE) + 1)
         refused(FILE[:at] + generator.choice([b" ", b"\n", b"0", b"\x00"]) + FILE[at:])
-        refused(FILE[:at] + FILE[at + 1 :] if at < len(FILE) else FILE[:-1])
+        refused(FILE[:at] + FILE[at + 1 :] if at < len(FILE) - 1 else FILE[:-2])
+
+
+@pytest.mark.parametrize("saved", [FILE.replace(b"\n", b"\r\n"), b"\xef\xbb\xbf" + FILE, FILE[:-1]], ids=len)
+def test_a_file_that_mail_or_an_editor_has_saved_is_the_same_genesis(saved: bytes) -> None:
+    assert (load_file(saved).chain_id, as_rendered(saved)) == (load_file(FILE).chain_id, FILE)
 
 
 @pytest.mark.parametrize(
