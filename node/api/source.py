@@ -30,6 +30,7 @@ from node.people.unclaimed import RegistrationError
 from node.source.admissions import owner_of
 from node.source.ehr import NAME, EhrError, name_of
 from node.source.intake import NEW
+from node.source.merges import UNMERGED
 from node.source.progress import Problem
 from node.views.rendering import show_time_ms
 
@@ -40,10 +41,14 @@ Who = Annotated[str, Query(max_length=512, description="the hospital's number of
 
 
 class FileToPull(msgspec.Struct, forbid_unknown_fields=True):
-    """The patient whose file is compared with the EHR, and the answers to questions about its entries."""
+    """The patient whose file is compared with the EHR, and the answers to questions about its entries.
+
+    ``other_person`` is the number of a patient of the EHR who does not belong in the file.
+    """
 
     patient: ShortText
     answers: dict[_Name, ShortText] = {}
+    other_person: ShortText = ""
 
 
 class ExportedFile(msgspec.Struct, forbid_unknown_fields=True):
@@ -100,10 +105,15 @@ class SourceRoutes:
 
     @route("POST /v1/source/files", reveals=Reveals.IDENTITY, body=JSON.of(FileToPull), status=202)
     async def pull_file(self, request: Request) -> SourceFile:
-        """Have the file of a ``patient`` compared with the EHR now. ``answers`` has ``new`` or a record by entry."""
+        """Have the file of a ``patient`` compared with the EHR now. ``answers`` has ``new`` or a record by entry.
+
+        ``other_person`` takes a number out of the file, and withdraws the records that came from its patient.
+        """
         wish = await read_body(request, FileToPull)
         patient = await self._patient(wish.patient)
-        if not wish.answers and not self._source.pulls.kinds:
+        if wish.other_person:
+            await self._separate(patient, one_line(wish.other_person))
+        elif not wish.answers and not self._source.pulls.kinds:
             raise ProblemError(409, "source.off", "source.fhir is not set in config.toml", hint=hint_of("source.off"))
         if code := await self._source.pulls.obstacle(patient):
             raise ProblemError(409, code, words_of(code), hint=hint_of(code))
@@ -148,6 +158,17 @@ class SourceRoutes:
         with self._as_problems():
             return Withdrawals(withdrawn=await self._source.exports.delete(stated.names, stated.system))
 
+    async def _separate(self, patient: bytes, typed_text: str) -> None:
+        system = self._source.system
+        number = f"|{typed_text}" if NAME.fullmatch(typed_text) else f"{system}|{typed_text.removeprefix(f'{system}|')}"
+        if await self._source.pulls.numbers_of(patient) == (number,):
+            detail, hint = f"{typed_text} is the file's only number", "use: caretrace patient move-number"
+            raise ProblemError(400, "request.invalid", detail, field="other_person", hint=hint)
+        with self._as_problems():
+            if not await self._source.merges.separate(patient, [number], is_checked=True):
+                detail = f"the file has nothing of a patient {typed_text}"
+                raise ProblemError(400, "request.invalid", detail, field="other_person")
+
     @contextmanager
     def _as_problems(self) -> Iterator[None]:
         self._require_system()
@@ -190,6 +211,8 @@ class SourceRoutes:
 
     async def _number(self, patient: bytes | None) -> str | None:
         numbers = await self._source.pulls.numbers_of(patient) if patient else ()
+        if patient and len(numbers) > 1:
+            numbers = (*numbers, *{(await self._source.progress.copies(patient)).number} & {*numbers})
         return numbers[-1].partition("|")[2] if numbers else None
 
     async def _shown(self, patient: bytes | None, problem: Problem) -> SourceProblem:
@@ -200,5 +223,5 @@ class SourceRoutes:
             code=problem.code,
             detail=problem.detail,
             since=show_time_ms(problem.time_ms),
-            candidates=[*problem.candidates] if problem.code == UNCLEAR else [],
+            candidates=[*problem.candidates] if problem.code in (UNCLEAR, UNMERGED) else [],
         )

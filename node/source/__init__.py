@@ -4,8 +4,9 @@
 |---|---|
 | ``ehr`` | the FHIR client: searches, reads and exports. ``smart`` has its key and its assertions |
 | ``patients`` | finds the EHR's patient for a number or a name. ``directory`` does so for an emergency |
+| ``merges`` | decides which of those patients are a file's person, and undoes a wrong merge |
 | ``occasions`` | tells whether a consent, a treatment or an emergency needs a file |
-| ``progress`` | stores what was copied of each file, and what was refused |
+| ``progress`` | stores what was copied of each file, and what was refused. ``targets`` lends that to one task |
 | ``intake`` | hands resources to ``node.records.filing``, and withdraws deleted ones |
 | ``pulls`` | brings one file in step with the EHR. ``followers`` decides when |
 | ``lacks`` | works out what a file lacks. ``gaps`` tells searches, also those of other hospitals |

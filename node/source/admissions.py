@@ -15,13 +15,16 @@ from caretrace.protocol.treatment import DeclareTreatment, EndTreatment, Reason
 from node.config import SourceSettings
 from node.contracts.treatment import TREATMENT_GROUND, load_treatment
 from node.fhir.hl7v2_notices import Identifier, Notice, Subject, acknowledgement, control_id, read_notice
-from node.fhir.people import demographics_of, is_placeholder, traits_of
+from node.fhir.people import Traits, demographics_of, is_placeholder, traits_of
 from node.member.context import MemberContext
 from node.member.custodian import why_refused
 from node.member.followers import SingleJob
 from node.member.threads import in_thread
 from node.people.patient_names import DESK_SYSTEM, PatientNumbers
 from node.people.unclaimed import Registrar, RegistrationError
+from node.records.filing_plan import FilingError
+from node.records.labels import LabelKeyError
+from node.source.merges import Merges
 from node.source.progress import HOSPITAL, Problem, ProgressStore, problem
 from node.source.pulls import RESULTS, Pulls
 from node.vault.errors import VaultError
@@ -30,6 +33,7 @@ ADMISSIONS = ("A01", "A04", "A06", "A07", "A13")
 """Admitted, registered for a visit, changed between inpatient and outpatient, or the discharge was cancelled."""
 DISCHARGES = ("A03", "A11")
 MERGES = ("A18", "A34", "A40", "A47")
+UNLINK, RENUMBERING = "A37", "A47"
 MERGED = "source.merged"
 LIFETIME_S = 60
 MESSAGES_KEPT_MS = 7 * 86_400_000
@@ -64,13 +68,14 @@ class Admissions:
         numbers: PatientNumbers,
         registrar: Registrar,
         pulls: Pulls,
+        merges: Merges,
         progress: ProgressStore,
         want: Callable[[bytes], None],
     ) -> None:
         """``system`` is that of the hospital's numbers. ``want`` has a patient's file copied."""
         self._context, self._settings, self._system = context, settings, system
         self._numbers, self._registrar, self._pulls, self._progress = numbers, registrar, pulls, progress
-        self._want = want
+        self._merges, self._want = merges, want
         self.received_ms: int | None = None
 
     async def answer(self, message: bytes) -> bytes:
@@ -106,13 +111,15 @@ class Admissions:
         if not notice.is_production:
             raise MessageError("source.message_invalid", "it is for training or debugging (MSH-11)")
         event = notice.event if notice.kind == "ADT" else ""
-        if not notice.subjects and event in (*ADMISSIONS, *DISCHARGES, *MERGES):
+        if not notice.subjects and event in (*ADMISSIONS, *DISCHARGES, *MERGES, UNLINK):
             raise MessageError("source.message_invalid", "it has no PID segment")
+        if event == UNLINK:
+            await self._unlink(notice.subjects)
         reason = _REASONS.get(notice.visit, "outpatient")
         for subject in notice.subjects:
             numbers = self._own(subject.identifiers, "PID-3")
             if event in MERGES:
-                await self._merge(numbers[0], self._own(subject.merged, "MRG-1"))
+                await self._merge(numbers[0], self._own(subject.merged, "MRG-1"), event)
             patient = await (self._admit(subject, numbers, reason) if event in ADMISSIONS else self._owner(numbers))
             if patient and event in DISCHARGES:
                 await self._discharge(patient, reason)
@@ -167,20 +174,46 @@ class Admissions:
         if self._settings.treatment_days and treatment and (reason == "inpatient" or treatment.reason == reason):
             await self._commit(EndTreatment(patient), "treatment.not_found")
 
-    async def _merge(self, number: str, merged: Sequence[str]) -> None:
-        """Give the surviving number to a patient who has only the old one. Two files are joined only by a person."""
+    async def _merge(self, number: str, merged: Sequence[str], event: str) -> None:
+        """Give both numbers to the file that has one of them. Two files are joined only by a person."""
         for old in merged:
             before, survivor = await self._owner([old]), await self._owner([number])
             if objection := await in_thread(self._registrar.objections.find, [old]):
                 await in_thread(self._registrar.objections.add, replace(objection, number=number))
             if before and not survivor:
-                await self._numbers.link(before, [number])
+                await self._link(before, number, old)
+            elif survivor and not before and event != RENUMBERING:
+                # The duplicate may keep its records, and not every EHR links it to the survivor.
+                await self._link(survivor, old, number)
             elif before and survivor and before != survivor:
                 detail = (
                     f"the EHR has merged two patients who each have a file here. If they are one person, run: "
                     f"caretrace patient move-number {quote(old)} --to {encode_did(survivor)} --reason merged"
                 )
                 await self._keep(problem(f"Merge/{old}", MERGED, detail, self._context.wall_ms(), [number]))
+
+    async def _link(self, patient: bytes, new: str, known: str) -> None:
+        """Give a file another number. Whoever comes by that number must fit the file's name and birth date."""
+        await self._numbers.link(patient, [new])
+        await self._numbers.learn(patient, [new, known, f"{DESK_SYSTEM}|{known.partition('|')[2]}"], Traits())
+
+    async def _unlink(self, subjects: Sequence[Subject]) -> None:
+        """Separate patients who are not one person. A file that has the numbers of both keeps the one who fits it."""
+        people = [(self._own(each.identifiers, "PID-3"), traits_of([each.resource])) for each in subjects]
+        for patient in filter(None, dict.fromkeys([await self._owner(numbers) for numbers, _ in people])):
+            own = await self._pulls.numbers_of(patient)
+            ranked = [
+                (bool(await self._numbers.differences(patient, own, traits)), own.index(each), numbers)
+                for numbers, traits in people
+                for each in numbers
+                if each in own
+            ]
+            staying = min(ranked)[2] if ranked else own
+            others = [each for numbers, _ in people for each in numbers if each not in staying]
+            try:
+                await self._merges.separate(patient, others)
+            except (FilingError, LabelKeyError) as error:
+                raise MessageError("source.failed", f"a record cannot be withdrawn: {error}", is_passing=True) from None
 
     async def _commit(self, call: Value, unchanged: str) -> None:
         context = self._context

@@ -3,13 +3,14 @@
 The EHR's id names the record, as in a PUT. One refused resource holds up no other: it becomes a problem.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from hashlib import blake2b
 from typing import NamedTuple
 
 from caretrace.protocol.codes import category_of
+from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX
 from node.contracts.entries import RECORDS
 from node.contracts.policy import UNDATED
@@ -18,15 +19,15 @@ from node.fhir.classification import Classification, classify
 from node.fhir.elements import FhirError
 from node.fhir.facts import NO_FACTS, facts_of, file_parts, keyed, medicine_of, referred_first
 from node.fhir.file_formats import parse_resource
-from node.fhir.people import PatientNames, traits_of
+from node.fhir.people import PatientNames
 from node.member.custodian import why_refused
 from node.member.threads import in_thread
 from node.records.deposits import About, DepositError
-from node.records.filing import COMMIT_S, Entry, Filing, FilingParts, FilingResult, Storing, Wishes, require_same_person
+from node.records.filing import COMMIT_S, Entry, Filing, FilingParts, FilingResult, Storing, Wishes
 from node.records.filing_plan import Delivery, DeliveryError, FilingError, Obstacle, PatientFile
 from node.records.labels import LabelError
 from node.records.record_identity import How
-from node.source.patients import EhrPerson, IdentityError
+from node.source.patients import EhrPerson
 from node.source.progress import Copies, Copy, Problem, problem
 
 SYSTEM = "source"
@@ -54,7 +55,7 @@ class Target(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _Resource:
-    """A resource that is ready to be filed. ``lack`` says what did not come with it."""
+    """A resource that is ready to be filed. ``lack`` says what did not come with it. ``patient`` is the EHR's id."""
 
     type: str
     content: bytes
@@ -62,6 +63,7 @@ class _Resource:
     name: str
     filed: Classification
     lack: str
+    patient: str
 
 
 class Tally(NamedTuple):
@@ -79,29 +81,10 @@ def digest_of(content: bytes) -> str:
 class Intake:
     """Files the resources of one member's EHR."""
 
-    def __init__(self, parts: FilingParts, system: str) -> None:
-        """``system`` is that of the hospital's numbers."""
-        self._parts, self._system = parts, system
+    def __init__(self, parts: FilingParts) -> None:
+        """File them with a node's parts."""
+        self._parts = parts
         self._filing, self._storing = Filing(parts), Storing(parts)
-
-    async def require_same(self, patient: bytes, person: EhrPerson) -> None:
-        """Check that the EHR's patient is this one.
-
-        Raises:
-            IdentityError: one of their numbers is another patient's, or name or birth date differ.
-        """
-        numbers = person.numbers(self._system)
-        if await self._parts.patient_numbers.compare(patient, numbers) == "another":
-            detail = (
-                "the EHR's patient also has a number of another patient here. "
-                "If they are one person, join them with: caretrace patient move-number"
-            )
-            raise IdentityError("patient.another", detail)
-        try:
-            await require_same_person(self._parts, patient, numbers, traits_of(person.resources))
-        except FilingError as error:
-            detail = f"{error} than the EHR. If it is the same person, confirm it with: caretrace patient name"
-            raise IdentityError(error.code, detail) from None
 
     async def file(self, target: Target, resources: Mapping[str, bytes]) -> Tally:
         """File resources by ``Type/id``, wait for the ledger, and note them in the target's ``copies``.
@@ -140,6 +123,19 @@ class Intake:
             raise FilingError(Obstacle.CONFLICT, *refusal)
         return done is not None
 
+    async def delivered_by(self, patient: bytes, numbers: Collection[str]) -> list[str]:
+        """Return the records of a file whose sender has named the patient by some numbers, and by no other of them."""
+
+        def find() -> list[str]:
+            known, file = self._parts.patient_numbers, PatientFile(self._parts.known, patient)
+            named, others = known.digests(numbers), known.digests({*known.numbers_of(patient)} - {*numbers})
+            records = [each.record for each in file.documents()]
+            deliveries = known.deliveries([version for each in records for version in file.ids(each)])
+            came_by = {each: deliveries.get(IdKind.RECORD.parse(each), frozenset()) for each in records}
+            return [each for each in records if came_by[each] & named and not came_by[each] & others]
+
+        return await in_thread(find) if numbers else []
+
     async def find(self, name: str, server: str, system: str) -> list[tuple[bytes, str]]:
         """Return patient and record of a resource that came from a server, or without one from a system."""
         known, (kind, _, own_id) = self._parts.known, name.partition("/")
@@ -167,12 +163,13 @@ class Intake:
         for place, entry in enumerate(entries):
             if entry.type not in PART_TYPES:
                 try:
-                    ready.append(self._classified(entry._replace(content=inserted.get(place, entry.content)), names))
+                    whole = entry._replace(content=inserted.get(place, entry.content))
+                    ready.append(self._classified(whole, target.person, names))
                 except (FhirError, ValueError, RecursionError) as error:
                     tally.problems.append(self.problem(entry.name, getattr(error, "code", "fhir.invalid"), error))
         return [replace(each, filed=filed) for each, filed in zip(ready, file_parts(ready), strict=True)]
 
-    def _classified(self, entry: BundleEntry, names: PatientNames) -> _Resource:
+    def _classified(self, entry: BundleEntry, person: EhrPerson, names: PatientNames) -> _Resource:
         resource = parse_resource(entry.content)
         filed = classify(resource, names, datetime.fromtimestamp(self._parts.wall_ms() / 1000, UTC).year + 1)
         lack = "its medicine" if medicine_of(resource) == "" else "its document" if filed.missing else ""
@@ -183,6 +180,7 @@ class Intake:
             name=entry.name,
             filed=filed,
             lack="" if filed.is_withdrawn else lack,
+            patient=person.member_named(resource),
         )
 
     async def _deliver(
@@ -223,7 +221,9 @@ class Intake:
             tally.problems.append(self.problem(resource.name, "source.part_missing", detail))
         tally.answers[resource.name] = filed.answer
         is_gone = resource.filed.is_withdrawn or filed.answer == "erased"
-        target.copies.entries[resource.name] = Copy(digest, filed.first, target.person.server, is_gone)
+        target.copies.entries[resource.name] = Copy(
+            digest, filed.first, target.person.server, is_gone, resource.patient
+        )
 
     async def _refusal(self, transaction: bytes) -> tuple[str, str] | None:
         """Wait for a transaction. Return why the ledger has refused it, or None."""

@@ -17,9 +17,11 @@ from node.source.followers import FirstFacts, Refreshes, WholeFiles
 from node.source.gaps import Gaps
 from node.source.intake import Intake
 from node.source.lacks import Lack, lack_of, lacks_by_problems
+from node.source.merges import Merges
 from node.source.mllp import Listener
 from node.source.progress import HOSPITAL, Problem, ProgressStore
 from node.source.pulls import Pulls
+from node.source.targets import Targets
 
 STALE_PERIODS = 2
 """After so many periods of ``refresh_minutes`` without a comparison, searches call a file incomplete."""
@@ -51,10 +53,12 @@ class Source:
     ) -> None:
         """Connect the parts, and let ``search`` and ``gaps`` ask them. Nothing runs yet."""
         self.settings, self.system = settings, system = config.source, config.patient_number_system
-        data_keys, numbers, intake = filing.known.data_keys, filing.patient_numbers, Intake(filing, system)
+        data_keys, numbers, intake = filing.known.data_keys, filing.patient_numbers, Intake(filing)
         self.ehr = ehr = Ehr(home, settings, context.wall_ms, sleep)
         self.progress = progress = ProgressStore(data_keys)
-        self.pulls = pulls = Pulls(context, settings, system, ehr, numbers, registrar, intake, progress)
+        targets = Targets(context, system, numbers, intake, progress)
+        self.merges = merges = Merges(system, numbers, search.names, intake, targets, progress)
+        self.pulls = pulls = Pulls(context, settings, ehr, registrar, intake, targets, merges, progress)
         self.files = WholeFiles(context, data_keys, pulls)
         self.first = FirstFacts(context, pulls, self.files)
         self.refreshes = Refreshes(context, pulls, progress, ehr, system)
@@ -62,7 +66,7 @@ class Source:
         self._copying: list[Follower[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
         self.followers: list[Follower[Any]] = [*self._copying, *([self.upkeep] if system else ())]
         self.exports = Exports(ehr, system, data_keys, numbers, registrar, intake, pulls)
-        self.admissions = Admissions(context, settings, system, numbers, registrar, pulls, progress, self._want)
+        self.admissions = Admissions(context, settings, system, numbers, registrar, pulls, merges, progress, self._want)
         self.listener = Listener(settings.mllp_senders, self.admissions.answer, self.admissions.report)
         if settings.fhir:
             gaps.own = self.lacks

@@ -71,6 +71,7 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
         notices: how often each type was reported as changed.
         is_requested: an operator wants the file, whether or not anybody may read it.
         answers: a person's answers to questions, by entry: a record, or ``new``.
+        searched_ids: the EHR's patients whom the ``readings`` are about; none if it was not certain who is meant.
     """
 
     readings: dict[str, Reading] = {}
@@ -78,6 +79,7 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
     problems: list[Problem] = []
     is_requested: bool = False
     answers: dict[str, str] = {}
+    searched_ids: tuple[str, ...] = ()
 
     def outdated(self, kinds: Iterable[str], height: int, time_ms: int) -> list[str]:
         """Return the types that were not searched since a height, since a time, or since a notice."""
@@ -110,12 +112,16 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
 
 
 class Copy(msgspec.Struct, frozen=True, array_like=True):
-    """A resource that was filed: its digest, its record, and the EHR's address then. No digest: it is sent again."""
+    """A resource that was filed: its digest, its record, and the EHR's address then. No digest: it is sent again.
+
+    ``patient`` is the id of the EHR's patient to whom it referred; empty if that is not known.
+    """
 
     digest: str
     record: str
     server: str
     is_withdrawn: bool = False
+    patient: str = ""
 
 
 class Copies(msgspec.Struct):
@@ -123,12 +129,20 @@ class Copies(msgspec.Struct):
 
     ``denied`` has the digests of the resources that the patient's consents, up to ``consent``, do not let this hospital
     add. They are not sent again, because each refusal is a line in the patient's trail.
+
+    ``patients`` has the number of each patient of the EHR that was found for the file, by id. ``merged`` are the groups
+    of ids that the EHR had merged at the last look. ``separated`` has the numbers of the people who were taken out of
+    the file, and whether a person has checked the file since. ``number`` is the one that the EHR uses for the patient.
     """
 
     numbers: tuple[str, ...] = ()
     entries: dict[str, Copy] = {}
     consent: bytes | None = None
     denied: dict[str, str] = {}
+    patients: dict[str, str] = {}
+    number: str = ""
+    merged: list[list[str]] = []
+    separated: dict[str, bool] = {}
 
 
 class ProgressStore:

@@ -6,16 +6,14 @@ no longer has it for this patient: a search may leave a resource out for many re
 
 import logging
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TypeVar, TypeVarTuple
-from weakref import WeakValueDictionary
 
 import trio
 from msgspec.structs import replace
 
 from node.config import SourceSettings
-from node.contracts.entries import PEOPLE, Patient
 from node.fhir.bundles import PART_TYPES
 from node.fhir.elements import FhirError
 from node.fhir.facts import addresses_in, short_name, stays_by_identifier
@@ -23,15 +21,16 @@ from node.fhir.file_formats import parse_resource
 from node.fhir.people import contained_in, references_of
 from node.member.context import MemberContext
 from node.member.threads import in_thread
-from node.people.patient_names import DESK_SYSTEM, PatientNumbers
 from node.people.unclaimed import Registrar
 from node.records.filing_plan import FilingError
 from node.records.labels import LabelKeyError
 from node.source.ehr import NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, by_identifier
 from node.source.intake import NOT_PERMITTED, Intake, Tally, Target, digest_of
+from node.source.merges import Merges
 from node.source.occasions import may_add, newest_occasion
-from node.source.patients import EhrPerson, IdentityError, find_by_numbers
-from node.source.progress import STAY_UNREAD, WHOLE_FILE, Copies, ProgressStore, Reading
+from node.source.patients import EhrPerson, IdentityError, find_candidates
+from node.source.progress import STAY_UNREAD, WHOLE_FILE, ProgressStore, Reading
+from node.source.targets import NOBODY, Targets
 
 FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition")
 """What a physician needs first, in this order."""
@@ -61,17 +60,17 @@ class Pulls:
         self,
         context: MemberContext,
         settings: SourceSettings,
-        system: str,
         ehr: Ehr,
-        numbers: PatientNumbers,
         registrar: Registrar,
         intake: Intake,
+        targets: Targets,
+        merges: Merges,
         progress: ProgressStore,
     ) -> None:
-        """``system`` is that of the hospital's numbers."""
-        self._context, self._settings, self._system = context, settings, system
-        self._ehr, self._numbers, self._intake, self._progress = ehr, numbers, intake, progress
-        self._registrar = registrar
+        """Copy nothing yet."""
+        self._context, self._settings, self._ehr, self._registrar = context, settings, ehr, registrar
+        self._intake, self._targets, self._merges, self._progress = intake, targets, merges, progress
+        self.numbers_of = targets.numbers_of
         stated = [each.partition("?")[0] for each in settings.searches] if settings.fhir else []
         self.kinds = [
             *dict.fromkeys((*(each for each in (*FIRST_KINDS, STAYS[0], *RESULTS) if each in stated), *stated))
@@ -79,14 +78,6 @@ class Pulls:
         """The types that are searched, in their order."""
         self.failures: dict[bytes, str] = {}
         """Why the last pull of a patient has failed."""
-        self._locks = WeakValueDictionary[bytes, trio.Lock]()
-
-    async def numbers_of(self, patient: bytes) -> tuple[str, ...]:
-        """Return the numbers by which the EHR knows a patient. Those typed without a system are the hospital's."""
-        numbers = await in_thread(self._numbers.numbers_of, patient, reads_only=True)
-        parts = (each.rpartition("|") for each in numbers if self._numbers.may_identify(each))
-        own = (f"{self._system}|{value}" for system, _, value in parts if system in (self._system, DESK_SYSTEM))
-        return tuple(dict.fromkeys(own))
 
     async def obstacle(self, patient: bytes) -> str:
         """Return the code of the reason why this hospital must not copy a file; empty if it may."""
@@ -131,12 +122,12 @@ class Pulls:
         Raises:
             EhrError, FilingError, LabelKeyError, VaultError: try again later.
         """
-        async with self._target(patient, person, is_live=False) as target:
+        async with self._targets.open(patient, person, is_live=False) as target:
             try:
-                await self._intake.require_same(patient, person)
+                questions = await self._merges.require_own(target)
                 records = {name: each for name, each in resources.items() if _kind(name) not in PART_TYPES}
                 changed = {name: each for name, each in records.items() if _has_changed(target, name, each)}
-                tally = Tally(dict.fromkeys(records.keys() - changed, "same"), [])
+                tally = Tally(dict.fromkeys(records.keys() - changed, "same"), questions)
                 await self._file(target, changed, tally, resources)
             except IdentityError as error:
                 tally = Tally({}, [self._intake.problem(WHOLE_FILE, error.code, error)])
@@ -147,8 +138,8 @@ class Pulls:
 
     async def take_deletion(self, patient: bytes, name: str, record: str) -> bool:
         """Withdraw a record that an export reports as deleted. Return False if it was not current."""
-        async with self._target(patient, EhrPerson((), ""), is_live=False) as target:
-            was_current = await self._withdraw(target, name, record)
+        async with self._targets.open(patient, NOBODY, is_live=False) as target:
+            was_current = await self._targets.withdraw(target, name, record)
         async with self._progress.change(patient) as progress:
             progress.replace_problems([name], ())
         return was_current
@@ -160,12 +151,7 @@ class Pulls:
             await self._leave(patient)
         if not {*kinds} & {*(due or ())}:
             return ""
-        readings = await self._readings(patient, self.kinds)
-        try:
-            person = await ask(find_by_numbers, self._ehr, await self.numbers_of(patient))
-            await self._intake.require_same(patient, person)
-        except (IdentityError, EhrRefusedError) as error:
-            await self._finish(patient, readings, Tally({}, [self._intake.problem(WHOLE_FILE, error.code, error)]))
+        if (person := await self._identify(patient)) is None:
             return ""
         failure = ""
         for group in dict.fromkeys(RESULTS if kind in RESULTS else (kind,) for kind in kinds):
@@ -177,8 +163,24 @@ class Pulls:
                 failure = f"{group[0]}: {error}"
         return failure
 
+    async def _identify(self, patient: bytes) -> EhrPerson | None:
+        """Return a file's person at the EHR, and store the questions about them. None: nothing may be copied."""
+        readings, merged = await self._readings(patient, self.kinds), (await self._progress.copies(patient)).merged
+        try:
+            found = await ask(find_candidates, self._ehr, await self.numbers_of(patient), merged)
+            person, questions = await self._merges.identify(patient, found)
+        except (IdentityError, EhrRefusedError) as error:
+            person, questions = NOBODY, [self._intake.problem(WHOLE_FILE, error.code, error)]
+        async with self._progress.change(patient) as progress:
+            ids = tuple(sorted(person.ids))
+            if ids and ids != progress.searched_ids:
+                progress.note(progress.readings)
+            progress.searched_ids = ids
+        await self._finish(patient, {} if ids else readings, Tally({}, questions), WHOLE_FILE)
+        return person if ids else None
+
     async def _pull_group(self, patient: bytes, person: EhrPerson, group: Sequence[str]) -> None:
-        async with self._target(patient, person, is_live=True) as target:
+        async with self._targets.open(patient, person, is_live=True) as target:
             # Another task may have done it while this one waited for the file.
             if {*group}.isdisjoint(await self.due(patient) or ()):
                 return
@@ -218,15 +220,9 @@ class Pulls:
             return {}
         if content is not None and not _is_anothers(target.person, content):
             return {name: content}
-        await self._withdraw(target, name, target.copies.entries[name].record)
+        await self._targets.withdraw(target, name, target.copies.entries[name].record)
         tally.answers[name] = "withdrawn"
         return {}
-
-    async def _withdraw(self, target: Target, name: str, record: str) -> bool:
-        was_current = await self._intake.withdraw(target.patient, record)
-        if before := target.copies.entries.get(name):
-            target.copies.entries[name] = replace(before, digest="", is_withdrawn=True)
-        return was_current
 
     async def _file(
         self, target: Target, changed: Mapping[str, bytes], tally: Tally, given: Mapping[str, bytes]
@@ -303,40 +299,19 @@ class Pulls:
             if NAME.fullmatch(name) and _kind(name) in kinds:
                 yield name
 
-    @asynccontextmanager
-    async def _target(self, patient: bytes, person: EhrPerson, *, is_live: bool) -> AsyncIterator[Target]:
-        """Give a file to one task at a time, and store what it has filed."""
-        async with self._locks.setdefault(patient, trio.Lock()):
-            stored, numbers = await self._progress.copies(patient), await self.numbers_of(patient)
-            person_entry = PEOPLE.get(self._context.state, patient)
-            consent = person_entry.newest_consent if isinstance(person_entry, Patient) else None
-            copies = Copies(
-                numbers, dict(stored.entries), consent, dict(stored.denied) if consent == stored.consent else {}
-            )
-            if stored.numbers != numbers:
-                # Records may have left with a number, so everything is compared again.
-                copies.entries = {name: replace(each, digest="") for name, each in copies.entries.items()}
-            try:
-                yield Target(patient, person, copies, (await self._progress.of(patient)).answers, is_live)
-            finally:
-                # Also after an error: a record that this list lacks would not be withdrawn.
-                if (copies.entries, copies.denied) != (stored.entries, stored.denied):
-                    with trio.CancelScope(shield=True):
-                        await self._progress.keep_copies(patient, copies)
-
     async def _readings(self, patient: bytes, kinds: Iterable[str]) -> dict[str, Reading]:
         notices, height = (await self._progress.of(patient)).notices, self._context.ledger.head.height
         return {kind: Reading(height, self._context.wall_ms(), notices.get(kind, 0)) for kind in kinds}
 
-    async def _finish(self, patient: bytes, readings: Mapping[str, Reading], tally: Tally) -> None:
-        """Store that some types were searched, and their problems."""
+    async def _finish(self, patient: bytes, readings: Mapping[str, Reading], tally: Tally, *checked: str) -> None:
+        """Store that some types were searched. Their problems, and those of the ``checked`` types, are replaced."""
         async with self._progress.change(patient) as progress:
             before = {*progress.problems}
             unused = progress.readings.keys() - self.kinds
             progress.readings = {
                 kind: each for kind, each in (progress.readings | {**readings}).items() if kind not in unused
             }
-            progress.replace_problems((WHOLE_FILE, *readings, *unused), tally.problems)
+            progress.replace_problems((*checked, *readings, *unused), tally.problems)
             progress.answers = {name: each for name, each in progress.answers.items() if name not in tally.answers}
             progress.is_requested &= bool(progress.outdated(self.kinds, 0, 0))
             codes = Counter(each.code for each in progress.problems if each not in before)
@@ -349,7 +324,7 @@ class Pulls:
         async with self._progress.change(patient) as progress:
             # Without a search, they are those of an export.
             progress.problems = [] if progress.readings else progress.problems
-            progress.readings, progress.notices, progress.is_requested = {}, {}, False
+            progress.readings, progress.notices, progress.is_requested, progress.searched_ids = {}, {}, False, ()
 
 
 def _kind(name: str) -> str:
