@@ -12,7 +12,7 @@ from functools import partial
 from io import BytesIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar
+from typing import TypeVar
 
 import click
 import msgspec
@@ -35,11 +35,11 @@ from cli.layout import facts, printable, table
 from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
-from node.config import Config, Home, load_config
-from node.fhir.people import demographics_of
+from node.config import SOURCE_SEARCHES, Config, Home, load_config
 from node.source.bulk import JOB, MANIFEST, ExportError, ExportIndex, ExportWish, fetch_export
-from node.source.ehr import Ehr, EhrDownError, EhrError, EhrRefusedError
-from node.source.patients import IdentityError, find_by_birth, find_by_numbers
+from node.source.checks import check_emergency, check_file
+from node.source.ehr import Ehr, EhrError
+from node.source.patients import IdentityError, find_by_numbers
 
 POLL_S = 0.2
 DELETIONS_AT_ONCE = 20
@@ -73,20 +73,19 @@ def source() -> None:
 @source.command("key", example="caretrace source key --home /var/lib/caretrace > caretrace-jwks.json")
 @reading
 def key(session: Session) -> Answer:
-    """Print the public key that the EHR must know, as a JWK set. The first call creates the key."""
-    from node.source.smart import create_key, load_key, public_keys
+    """Print the public keys that the EHR must know, as a JWK set. The first call creates the keys."""
+    from node.source.smart import create_keys, load_keys, public_keys
 
     home = home_of_node(session)
     load_config(home, os.environ)
     path = home.source_key_file
-    if is_new := not path.exists():
-        with as_owner(home.path):
-            create_key(path)
+    with as_owner(home.path):
+        created = " and ".join(map(str, create_keys(path)))
     try:
-        keys = public_keys(load_key(path))
+        keys = public_keys(load_keys(path))
     except ValueError as error:
-        raise CareTraceError("source.key", f"{path}: {error}", hint="remove it, and run this again") from None
-    note = f"created {path}. Register this key at the EHR, and set source.client_id" if is_new else ""
+        raise CareTraceError("source.key", f"{path.parent}: {error}", hint="remove it, and run this again") from None
+    note = f"created {created}. Register these keys at the EHR, and set source.client_id" if created else ""
     return Answer(keys, json.dumps(keys, indent=2), note)
 
 
@@ -96,46 +95,25 @@ def key(session: Session) -> Answer:
 def check(session: Session, number: str) -> Answer:
     """Log in at the EHR, and try each search for the patient with a hospital NUMBER. Nothing is stored.
 
-    It uses the settings in a node's home. The node need not be running.
+    It uses the settings in a node's home. The node need not be running. Exits with 1 if a reader would miss something.
     """
     home = home_of_node(session)
     config = load_config(home, os.environ)
     ehr, system = _ehr(home, config), config.patient_number_system
     with _ehr_errors():
         person = find_by_numbers(ehr, [f"{system}|{number.strip().removeprefix(f'{system}|')}"])
-        rows = [_tried(each, partial(_count, ehr, each, person.ids)) for each in config.source.searches]
-        patient = person.resources[0]
-        if config.register_without_key and (day := str(patient.get("birthDate", ""))):
-            rows.append(_tried("Patient?birthdate", lambda: _count_born(ehr, day, patient)))
-    failed = [each for each in rows if each["problem"]]
+        checks = [*check_file(ehr, person)]
+        checks += [check_emergency(ehr, person.resources[0])] if config.register_without_key else []
+    rows = [each._asdict() | {"problem": each.problem and printable(each.problem)} for each in checks]
+    failed = sum(bool(each.problem) for each in checks)
+    left_out = [each for each in SOURCE_SEARCHES if each not in (*ehr.plan.kinds, *ehr.plan.absent)]
+    notes = [f"source.searches leaves out {', '.join(left_out)}; readers are told so"] if left_out else []
+    if failed:
+        setting = "change source.searches" if config.source.preset else "set source.preset"
+        notes.append(f"{failed} searches fail or are incomplete. Permit them at the EHR, or {setting}; {_PAGE}")
     shown = [[each["search"], each["found"], each["problem"] or "ok"] for each in rows]
-    note = f"{len(failed)} searches fail. Permit them at the EHR, or change source.searches; {_PAGE}" if failed else ""
-    text = table(["SEARCH", "FOUND", "RESULT"], shown, "")
-    return Answer({"fhir": ehr.base, "searches": rows}, text, note, Exit.ERROR if failed else Exit.OK)
-
-
-def _tried(search: str, count: Callable[[], int]) -> dict[str, Any]:
-    try:
-        return {"search": search, "found": count(), "problem": None}
-    except EhrDownError:
-        raise
-    except EhrError as error:
-        return {"search": search, "found": None, "problem": printable(str(error))}
-
-
-def _count(ehr: Ehr, search: str, ids: Sequence[str]) -> int:
-    kind, _, condition = search.partition("?")
-    found = [ehr.search_patient(kind, each, condition) for each in ids]
-    if doubt := "; ".join(each.doubt for each in found if each.doubt):
-        raise EhrRefusedError(doubt)
-    return sum(len(each.resources) for each in found)
-
-
-def _count_born(ehr: Ehr, day: str, patient: dict[str, Any]) -> int:
-    found = find_by_birth(ehr, day, demographics_of([patient]).name)
-    if all(each["id"] != patient["id"] for each in found):
-        raise EhrRefusedError("it does not find this patient, so an emergency would not either")
-    return len(found)
+    text, fields = table(["SEARCH", "FOUND", "RESULT"], shown, ""), {"searches": rows, "left_out": left_out}
+    return Answer({"fhir": ehr.base, **fields}, text, "\n".join(notes), Exit.ERROR if failed else Exit.OK)
 
 
 def _ehr(home: Home, config: Config) -> Ehr:
@@ -259,9 +237,8 @@ def export(session: Session, target: Path, group: str, since: str) -> Answer:
     if any(target.iterdir()) and not (target / JOB).exists():
         is_done = (target / MANIFEST).exists()
         raise usage_error(f"{target} {'has a finished export' if is_done else 'is not empty'}", "name a new folder")
-    kinds = ["Patient", *dict.fromkeys(each.partition("?")[0] for each in config.source.searches)]
     with _ehr_errors(f"run this again to continue, or remove {target} to start a new export"):
-        moment, count = fetch_export(ehr, ExportWish(group, kinds, since), target, time.sleep)
+        moment, count = fetch_export(ehr, ExportWish(group, ehr.plan.exported(), since), target, time.sleep)
     command = shlex.join(["caretrace", "source", "import", str(target)])
     note = f"next: {command}\nto export only later changes: --since {printable(moment)}"
     return Answer({"folder": str(target), "files": count, "time": moment}, f"{count} files are in {target}", note)

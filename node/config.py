@@ -154,12 +154,15 @@ SOURCE_SEARCHES = (
     *("Observation", "Immunization", "Procedure", "Device", "DocumentReference", "MedicationAdministration"),
 )
 _WebAddress = Annotated[str, msgspec.Meta(pattern=r"\A(https?://[^\s@?#]{1,500})?\Z")]
+_ResourceType = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}\Z")]
 _Search = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}(\?[!-\"$-~]{1,500})?\Z")]
 
 
 class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The EHR at ``fhir``, from which the node copies a patient's file when somebody may read it. Off without it.
 
+    A ``preset`` has what a vendor requires. ``practice`` is the number of the practice at athenahealth.
+    ``export_types`` are the types of a Bulk Data export, if they are not those of the searches.
     With a ``client_id``, the node logs in at ``token_url``, or where the EHR says, and asks for ``scope``. ``ca`` is a
     file with the certificate (PEM) of a private authority. ``searches`` are types, each with optional parameters. Files
     are compared again after ``refresh_minutes``. ``mllp`` is ``HOST:PORT`` for HL7 version 2 from ``mllp_senders``, or
@@ -168,22 +171,19 @@ class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
     """
 
     fhir: _WebAddress = ""
+    preset: Literal["", "epic", "oracle-health", "athenahealth"] = ""
+    practice: Annotated[str, msgspec.Meta(pattern=r"\A[0-9]{0,12}\Z")] = ""
     client_id: Annotated[str, msgspec.Meta(max_length=255)] = ""
     token_url: _WebAddress = ""
     scope: Annotated[str, msgspec.Meta(max_length=4096)] = ""
     ca: str = ""
     searches: Annotated[tuple[_Search, ...], msgspec.Meta(min_length=1, max_length=64)] = SOURCE_SEARCHES
+    export_types: Annotated[tuple[_ResourceType, ...], msgspec.Meta(max_length=64)] = ()
     refresh_minutes: Annotated[int, msgspec.Meta(ge=1, le=10_080)] = 60
     mllp: str = "off"
     mllp_senders: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     mllp_authority: Annotated[str, msgspec.Meta(max_length=255)] = ""
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
-
-    @property
-    def scopes(self) -> str:
-        """``scope``, or else one scope for each type that the node reads. Some EHRs refuse a wildcard."""
-        kinds = ("Patient", *(each.partition("?")[0] for each in self.searches), "Encounter", "Medication", "Binary")
-        return self.scope or " ".join(f"system/{kind}.read" for kind in dict.fromkeys(kinds))
 
 
 LogColumn = Literal["time", "patient", "who", "name", "role", "act", "what", "purpose", "outcome"]

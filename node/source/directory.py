@@ -9,8 +9,9 @@ from node.fhir.people import birth_dates, demographics_of, distance
 from node.member.context import MemberContext
 from node.people.patient_names import PatientNames, Query
 from node.people.unclaimed import Objections
+from node.source.births import find_by_birth
 from node.source.ehr import Ehr, EhrError
-from node.source.patients import EhrPerson, IdentityError, find_by_birth, find_by_numbers
+from node.source.patients import EhrPerson, IdentityError, find_by_numbers
 from node.source.pulls import ask
 
 WAIT_S = 1.5
@@ -32,8 +33,8 @@ class Directory:
     async def look_up(self, query: Query) -> bool:
         """Store number and name of the patients who fit a search. Return False if the answer may lack somebody.
 
-        That is if the EHR has not answered in time, or if a patient has no number of the hospital. A slow EHR's answer
-        is still stored, so the next search finds the patient.
+        That is if the EHR has not answered in time or completely, or if a patient has no number of the hospital. A slow
+        EHR's answer is still stored, so the next search finds the patient.
         """
         try:
             with trio.fail_after(WAIT_S):
@@ -46,7 +47,11 @@ class Directory:
         is_complete = True
         try:
             for day in birth_dates(query.birth_date, today) if query.name else ():
-                for each in find_by_birth(self._ehr, day, query.name):
+                born, doubt = find_by_birth(self._ehr, day, query.name)
+                if doubt:
+                    is_complete = False
+                    log.warning("the EHR may have left patients out in an emergency; try: caretrace source test")
+                for each in born:
                     if distance(query.name, demographics_of([each])) is not None:
                         is_complete &= self._keep(EhrPerson((each,), self._ehr.base))
             if value := query.number.removeprefix(f"{self._system}|").strip():

@@ -151,7 +151,7 @@ def test_root_creates_the_key_for_the_services_user(tmp_path: Path) -> None:
     with home_of_service(tmp_path) as home:
         keys = answer_of(caretrace("source", "key", "--home", str(home), "--json", folder=tmp_path))["keys"]
 
-        assert (len(keys), Home(home).source_key_file.exists(), not_of_service(home)) == (1, True, [])
+        assert (len(keys), Home(home).source_key_file.exists(), not_of_service(home)) == (2, True, [])
 
 
 def test_an_operator_registers_the_key_tests_the_searches_and_continues_an_export(network, tmp_path, monkeypatch):

@@ -1,7 +1,7 @@
 """An EHR for tests, by the documents of FHIR R4, SMART Backend Services (STU 2) and Bulk Data (2.0).
 
 It checks assertions with ``cryptography`` alone, so it shares no code with the client. With an ``upstream``, it only
-guards another FHIR server with its login.
+guards another FHIR server with its login. ``vendor_ehrs`` has its strict modes.
 """
 
 import json
@@ -9,16 +9,18 @@ import re
 import secrets
 import threading
 import time
+import unicodedata
 from base64 import urlsafe_b64decode
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
-from typing import Any
+from typing import Any, ClassVar
 from urllib.parse import parse_qsl, urlencode, urlsplit
 
 import httpx
 from cryptography.exceptions import InvalidSignature
-from cryptography.hazmat.primitives.asymmetric import padding, rsa
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
+from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA384
 
 SYSTEM = "urn:oid:2.999.1"
@@ -55,12 +57,46 @@ def _bytes_of(text: str) -> bytes:
     return urlsafe_b64decode(text + "=" * (-len(text) % 4))
 
 
+def _verify(key: Json, signature: bytes, signed: bytes) -> None:
+    if key["kty"] == "RSA":
+        public = rsa.RSAPublicNumbers(*(int.from_bytes(_bytes_of(key[each])) for each in "en")).public_key()
+        public.verify(signature, signed, padding.PKCS1v15(), SHA384())
+    else:
+        point = ec.EllipticCurvePublicNumbers(*(int.from_bytes(_bytes_of(key[each])) for each in "xy"), ec.SECP384R1())
+        pair = encode_dss_signature(int.from_bytes(signature[:48]), int.from_bytes(signature[48:]))
+        point.public_key().verify(pair, signed, ec.ECDSA(SHA384()))
+
+
+def _has_name(resource: Json, parts: tuple[str, ...], value: str) -> bool:
+    """FHIR compares the beginning of a text, without case and accents."""
+
+    def plain(text: str) -> str:
+        return "".join(each for each in unicodedata.normalize("NFD", text.lower()) if not unicodedata.combining(each))
+
+    texts = [each.get(part, []) for each in resource.get("name", ()) for part in parts]
+    return any(plain(e).startswith(plain(value)) for each in texts for e in ([each] if isinstance(each, str) else each))
+
+
+class Mode:
+    """How an EHR departs from a server that accepts everything."""
+
+    types: ClassVar[set[str]] = set()
+    """The types in its CapabilityStatement. Without any, it has no statement."""
+
+    def token(self, scope: str, token: Json) -> Response:
+        return 200, {}, token | {"scope": scope}
+
+    def answer(self, path: str, usual: Callable[[str], Response]) -> Response:
+        return usual(path)
+
+
 class MockEhr:
     """Tests change ``resources``, and may answer any FHIR request themselves in ``intercept``."""
 
     def __init__(self, origin: str) -> None:
         self.origin, self.base = origin, f"{origin}/fhir"
-        self.upstream = ""
+        self.upstream, self.mode = "", Mode()
+        self.algorithms = ["RS384", "ES384"]
         self.resources: dict[str, Json] = {}
         self.deleted: list[str] = []
         self.keys: list[Json] | None = None
@@ -85,10 +121,12 @@ class MockEhr:
     def answer(self, method: str, target: str, headers: Any, body: bytes) -> Response:
         path = target.removeprefix("/fhir/")
         if path == ".well-known/smart-configuration":
+            server = {"token_endpoint": f"{self.origin}/token", "capabilities": ["client-confidential-asymmetric"]}
+            return 200, {}, server | {"token_endpoint_auth_signing_alg_values_supported": self.algorithms}
+        if path == "metadata":
+            rest = [{"mode": "server", "resource": [{"type": each} for each in self.mode.types]}]
             return (
-                200,
-                {},
-                {"token_endpoint": f"{self.origin}/token", "capabilities": ["client-confidential-asymmetric"]},
+                (200, {}, {"resourceType": "CapabilityStatement", "rest": rest}) if self.mode.types else (404, {}, b"")
             )
         if (method, target) == ("POST", "/token"):
             return self._log_in(dict(parse_qsl(body.decode())))
@@ -97,9 +135,12 @@ class MockEhr:
             return outcome(401, "the token has expired", "expired")
         if intercepted := self.intercept(path):
             return intercepted
+        return self.mode.answer(path, lambda asked: self._usual(method, asked, headers))
+
+    def _usual(self, method: str, path: str, headers: Any) -> Response:
         if self.upstream:
             passed = httpx.get(f"{self.upstream}/{path}", verify=False, trust_env=False)  # noqa: S501 - plain HTTP
-            return passed.status_code, {}, passed.content.replace(self.upstream.encode(), self.base.encode())
+            return passed.status_code, {}, json.loads(passed.text.replace(self.upstream, self.base))
         name, query = urlsplit(path).path, dict(parse_qsl(urlsplit(path).query))
         if name.endswith("$export") or name.startswith("jobs/"):
             return self._export(method, name, query, headers)
@@ -117,7 +158,8 @@ class MockEhr:
             key is not None
             and form["grant_type"] == "client_credentials"
             and form["client_assertion_type"] == "urn:ietf:params:oauth:client-assertion-type:jwt-bearer"
-            and (header["alg"], header["typ"]) == ("RS384", "JWT")
+            and (header["alg"], header["typ"]) == (key["alg"], "JWT")
+            and header["alg"] in self.algorithms
             and (said["iss"], said["sub"], said["aud"]) == (CLIENT, CLIENT, f"{self.origin}/token")
             and self.now_s() < said["exp"] <= self.now_s() + 300
             and all(each["jti"] != said["jti"] for each in self.logins)
@@ -125,14 +167,11 @@ class MockEhr:
         )
         try:
             if key and is_valid:
-                public = rsa.RSAPublicNumbers(*(int.from_bytes(_bytes_of(key[each])) for each in "en")).public_key()
-                public.verify(_bytes_of(signature), f"{head}.{claims}".encode(), padding.PKCS1v15(), SHA384())
+                _verify(key, _bytes_of(signature), f"{head}.{claims}".encode())
                 self.logins.append(said | {"scope": form["scope"]})
                 self.tokens.add(token := secrets.token_hex(16))
-                return (
-                    200,
-                    {},
-                    {"access_token": token, "token_type": "bearer", "expires_in": 300, "scope": form["scope"]},
+                return self.mode.token(
+                    form["scope"], {"access_token": token, "token_type": "bearer", "expires_in": 300}
                 )
         except InvalidSignature:
             pass
@@ -145,8 +184,14 @@ class MockEhr:
                 "patient": subject == {"reference": f"Patient/{value}"},
                 "identifier": any(f"{e['system']}|{e['value']}" == value for e in resource.get("identifier", ())),
                 "birthdate": resource.get("birthDate") == value,
-                "family": any(each["family"].lower().startswith(value.lower()) for each in resource.get("name", ())),
+                "family": _has_name(resource, ("family",), value),
+                "given": _has_name(resource, ("given",), value),
+                "name": _has_name(resource, ("family", "given"), value),
                 "category": f'"code": "{value}"' in json.dumps(resource.get("category")),
+                "intent": resource.get("intent") in value.split(","),
+                "clinical-status": any(
+                    f'"{e}"' in json.dumps(resource.get("clinicalStatus")) for e in value.split(",")
+                ),
             }[name]
 
         wanted = {name: value for name, value in query.items() if not name.startswith("_")}

@@ -1,0 +1,135 @@
+"""Turns the settings of ``[source]`` into searches, scopes and the types of an export.
+
+A preset has what one vendor's EHR requires, by its documents. Without one, the node asks as FHIR allows, and after a
+refusal as US Core demands that every server answers.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Literal, NamedTuple
+
+from node.config import SourceSettings
+
+BirthSearch = Literal["birthdate", "given and family", "family", "name"]
+"""What a search for a patient states: the birth date alone, or with parts of the name."""
+
+
+class Conditions(NamedTuple):
+    """The searches that together find all resources of a type. An EHR may not know the values of the ``rare`` ones."""
+
+    usual: tuple[str, ...]
+    rare: tuple[str, ...] = ()
+
+
+def _categories(codes: str) -> tuple[str, ...]:
+    return tuple(f"category={each}" for each in codes.split())
+
+
+_RARE_INTENTS = "proposal,original-order,reflex-order,filler-order,instance-order,option"
+US_CORE: Mapping[str, Conditions] = {
+    "AllergyIntolerance": Conditions(("clinical-status=active,inactive,resolved",)),
+    "MedicationRequest": Conditions(("intent=order", "intent=plan"), (f"intent={_RARE_INTENTS}",)),
+    "Condition": Conditions(_categories("problem-list-item encounter-diagnosis health-concern")),
+    "DiagnosticReport": Conditions(_categories("LAB"), _categories("RAD LP29684-5 LP29708-2 LP7839-6")),
+    "DocumentReference": Conditions(_categories("clinical-note")),
+    "Observation": Conditions(
+        _categories("laboratory vital-signs social-history"),
+        _categories(
+            "imaging procedure survey exam therapy activity clinical-test sdoh functional-status disability-status "
+            "cognitive-status treatment-intervention-preference care-experience-preference"
+        ),
+    ),
+}
+"""The parameters that an EHR may require, with all their values."""
+BEYOND_US_CORE = ("MedicationStatement", "MedicationAdministration")
+"""An EHR need not have these types. US Core writes what a patient reports taking as a MedicationRequest."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Preset:
+    """What one kind of EHR requires.
+
+    Attributes:
+        absent: the types that it does not have in FHIR R4.
+        required: the types that it does not search by the patient alone.
+        births: the ways in which it may find a patient by birth date.
+        permissions: the endings of its scopes, in the order in which the node tries them.
+        page_length: the ``_count`` of searches; 0 leaves it to the EHR.
+        unexported: the types that it searches, but that its Bulk Data export does not offer.
+    """
+
+    absent: tuple[str, ...] = ()
+    required: Mapping[str, Conditions] = field(default_factory=dict)
+    births: tuple[BirthSearch, ...] = ("birthdate", "given and family", "family", "name")
+    permissions: tuple[str, ...] = ("read", "rs")
+    page_length: int = 200
+    unexported: tuple[str, ...] = ()
+
+
+PRESETS: Mapping[str, Preset] = {
+    "": Preset(),
+    # By the birth date alone, it answers 200 and finds nobody.
+    "epic": Preset(
+        absent=("MedicationStatement",),
+        required={
+            "Observation": Conditions(_categories("laboratory vital-signs social-history core-characteristics survey"))
+        },
+        births=("given and family",),
+    ),
+    # Only some of its searches take _count.
+    "oracle-health": Preset(
+        absent=("MedicationStatement",),
+        births=("birthdate",),
+        permissions=("rs", "read"),
+        page_length=0,
+        unexported=("MedicationAdministration",),
+    ),
+    "athenahealth": Preset(
+        absent=BEYOND_US_CORE,
+        required={"MedicationRequest": Conditions((f"intent=order,plan,{_RARE_INTENTS}",))},
+        births=("family",),
+        permissions=("rs", "read"),
+        page_length=0,
+    ),
+}
+
+
+class Plan:
+    """What the node asks of one hospital's EHR.
+
+    Attributes:
+        conditions: the operator's parameters for each type that is searched. An empty one leaves them to the node.
+        kinds: these types.
+        absent: the types that this kind of EHR does not have. They are no gap.
+        parameters: what every search adds to its query.
+    """
+
+    def __init__(self, settings: SourceSettings) -> None:
+        """Apply the preset of the settings."""
+        self._settings, self.preset = settings, PRESETS[settings.preset]
+        self.absent = self.preset.absent
+        self.conditions = dict[str, list[str]]()
+        for kind, _, condition in (each.partition("?") for each in settings.searches):
+            if kind not in self.absent:
+                self.conditions.setdefault(kind, []).append(condition)
+        self.kinds = [*self.conditions]
+        count, practice = self.preset.page_length, settings.practice
+        self.parameters = f"&_count={count}" if count else ""
+        self.parameters += f"&ah-practice=Organization/a-1.Practice-{practice}" if practice else ""
+
+    def scopes(self) -> list[str]:
+        """Return the scopes to ask for, and those to try if the EHR calls them invalid. Some refuse a wildcard."""
+        if self._settings.scope:
+            return [self._settings.scope]
+        kinds = [*dict.fromkeys(("Patient", *self.kinds, "Encounter", "Medication", "Binary"))]
+        choices = (
+            " ".join(f"system/{kind}.{permission}" for kind in some)
+            for some in (kinds, [each for each in kinds if each not in BEYOND_US_CORE])
+            for permission in self.preset.permissions
+        )
+        return [*dict.fromkeys(choices)]
+
+    def exported(self) -> list[str]:
+        """Return the types of a Bulk Data export."""
+        usual = (each for each in self.kinds if each not in self.preset.unexported)
+        return [*dict.fromkeys(("Patient", *(self._settings.export_types or usual)))]
