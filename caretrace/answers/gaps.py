@@ -21,8 +21,8 @@ class RecordGap(Struct, kw_only=True):
     """An answer may lack facts that the hospital ``member`` has. Treat a ``cause`` that you do not know as a gap too.
 
     The causes are ``copying``, ``outdated``, ``unreachable``, ``refused``, ``withheld``, ``not_copied``, ``identity``,
-    ``lost`` and ``unknown``. ``types`` are FHIR types; none stand for all. ``as_of`` is when the hospital last read
-    them from its EHR. ``records`` are the missing records, if the ledger has them.
+    ``lost``, ``not_permitted``, ``not_searched`` and ``unknown``. ``types`` are FHIR types; none stand for all.
+    ``as_of`` is when the hospital last read them from its EHR. ``records`` are those concerned, if the ledger has them.
     """
 
     member: str
@@ -43,7 +43,7 @@ class RecordGap(Struct, kw_only=True):
 
 
 class EhrCopy(Struct, kw_only=True):
-    """The hospital ``member`` copies these records from its EHR, and last asked it at ``as_of``."""
+    """The hospital ``member`` copies the file from its EHR. ``as_of`` says when it last asked for each FHIR type."""
 
     member: str
-    as_of: Time
+    as_of: dict[str, Time]

@@ -3,7 +3,7 @@
 ``app`` checks each request against the table in ``supported``, and passes it to the file of its subject:
 
 * ``access`` reads records, and has the operations for permits, emergencies and treatments. ``searches`` finds them,
-  and ``large_records`` streams them.
+  ``incomplete`` says what a search lacks, and ``large_records`` streams them.
 * ``record`` stores records, also those of transaction Bundles. ``people`` has Patients, and ``consent`` Consents.
 * ``trail`` shows trails as AuditEvents, and ``own_log`` takes those of the hospital's systems.
 * ``atna`` takes their ATNA messages, and notes the times in which some may be lost.

@@ -5,21 +5,20 @@ position of a record, so new records do not shift it.
 """
 
 import re
-from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 
 import msgspec
 import trio
 from starlette.responses import Response
 
-from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.access import READS_MAX
 from caretrace.protocol.codes import CATEGORIES
 from node.api.replies import ProblemError
 from node.fhir.classification import is_withdrawn
-from node.fhir.elements import FhirError, operation_outcome, values_at
+from node.fhir.elements import FhirError, values_at
 from node.fhir.search import ADDED, DATES, DOCUMENT, LETTERS, TOKENS, Timing, dates_of
 from node.gateway.access import Reading, Record, find_candidates, find_record, find_to_read, no_consent, version_reply
+from node.gateway.incomplete import SearchGaps, is_left_out
 from node.gateway.people import Patient, patient_of, searched_patient
 from node.gateway.requests import (
     RECORD_ID,
@@ -47,21 +46,16 @@ _IN_LETTERS = ("category", "date", "identifier", "type")
 """The parameters that are compared with a letter's own elements."""
 _NOT_READABLE = "the consent is for another purpose, or its reads are used up"
 _CODE_SYSTEM = "https://profiles.ihe.net/ITI/MHD/CodeSystem/MHDIdentifierType"
-_LEFT_OUT = (403, 404, 410)
-"""The statuses of records that are not permitted, or gone. All other refusals make a result incomplete."""
 
 Rank = tuple[int, str]
 
 
 @dataclass(slots=True)
 class _Result:
-    """The matches with their ranks, what is missing as in ``Opened``, and where the next page begins."""
+    """The matches with their ranks, what is missing, and where the next page begins."""
 
+    gaps: SearchGaps
     matches: list[tuple[Rank, Resource]] = field(default_factory=list)
-    problems: dict[str, ProblemError] = field(default_factory=dict)
-    unsearched: list[str] = field(default_factory=list)
-    unnamed: list[str] = field(default_factory=list)
-    gaps: list[RecordGap] = field(default_factory=list)
     following: Rank | None = None
 
 
@@ -78,13 +72,13 @@ class RecordSearches:
         scans = [_Scan(self._reading, asked, *each) for each in (await _searched_patients(asked)).items()]
         # Ids name at most a page of records, but possibly of several patients.
         wants_all = search.wants_total or bool(search.get("_id"))
-        after, result = _read_page(search.page), _Result()
+        after, result = _read_page(search.page), _Result(SearchGaps(asked.kind))
         for scan in scans:
             await (scan.run(result, None, None) if wants_all else scan.run(result, after, search.length))
-        if result.problems and not result.matches and not result.following:
-            raise next(iter(result.problems.values()))
-        is_whole = (wants_all or not (after or result.following)) and not result.gaps
-        total = len(result.matches) if is_whole and (not result.problems or asked.kind == DOCUMENT) else None
+        if result.gaps.refusal and not result.matches and not result.following:
+            raise result.gaps.refusal
+        is_whole = wants_all or not (after or result.following)
+        total = len(result.matches) if is_whole and result.gaps.is_counted else None
         if (names := search.any_of("_id")) and not search.get("_sort"):
             result.matches = [((names.index(each["id"]), rank[1]), each) for rank, each in result.matches]
         later = sorted((each for each in result.matches if after is None or each[0] > after), key=lambda each: each[0])
@@ -92,8 +86,7 @@ class RecordSearches:
         following = shown[-1][0] if shown and len(later) > len(shown) else result.following
         page = "_".join(map(str, following or ()))
         bundle = searchset(asked.base, search, [resource for _, resource in shown], page, total)
-        if warning := _warning(asked.kind, result):
-            bundle.setdefault("entry", []).append(warning)
+        result.gaps.write_into(bundle)
         return reply(bundle)
 
     async def read_document(self, asked: FhirRequest) -> Response:
@@ -103,7 +96,7 @@ class RecordSearches:
             raise ProblemError(410, "record.erased", "the patient has had this record erased")
         patient = await patient_of(asked, {"reference": record.patient})
         scan = _Scan(self._reading, replace(asked, search=Search(DOCUMENT, ())), patient, {record.record: ""})
-        await scan.run(result := _Result(), None, 1)
+        await scan.run(result := _Result(SearchGaps(DOCUMENT)), None, 1)
         found = [resource for _, resource in result.matches]
         if record.servable and not found:
             # The custodian knows more than the ledger, and does not list it for this caller.
@@ -145,7 +138,7 @@ class _Scan:
             found = await find_candidates(
                 self._asked, msgspec.structs.replace(self._request, after=reached, limit=limit)
             )
-            result.gaps += [gap for gap in self._concerning(found.gaps) if gap not in result.gaps]
+            result.gaps.add_of_sources(() if self._named else found.gaps)
             await self._open([*found.sorted, *(found.unsorted if is_first else ())], result)
             result.matches = [each for each in result.matches if after is None or each[0] > after]
             if not found.goes_on:
@@ -156,13 +149,6 @@ class _Scan:
                 result.matches, result.following = certain, reached
                 return
             limit, is_first = max(limit, READS_MAX), False
-
-    def _concerning(self, gaps: Iterable[RecordGap]) -> list[RecordGap]:
-        """Return the gaps that may hide a match. Every record has a DocumentReference."""
-        kind = self._asked.kind
-        if self._named or kind == DOCUMENT:
-            return [] if self._named else [*gaps]
-        return [msgspec.structs.replace(each, types=[kind]) for each in gaps if each.concerns(kind)]
 
     async def _open(self, candidates: list[Candidate], result: _Result) -> None:
         """Open records, and add those that match to the result."""
@@ -181,12 +167,13 @@ class _Scan:
         for candidate in candidates:
             resource, problem = opened.resources.get(candidate.record), opened.problems.get(candidate.record)
             if candidate.record in others or candidate.record in opened.unsearched:
-                result.unsearched.append(candidate.record)
-            elif problem and problem.status not in _LEFT_OUT:
-                result.problems[candidate.record] = problem
+                result.gaps.add_unsearched(candidate.custodian, candidate.record)
+            elif problem and not is_left_out(problem):
+                result.gaps.add_refused(candidate.custodian, candidate.record, problem)
             elif problem and problem.status == 403 and candidate.kind and not is_list:
                 # The custodian has named the record, so it is not shut out. Its absence would mislead the clinician.
-                result.problems[candidate.record] = no_consent(asked, problem.code, _NOT_READABLE)
+                refusal = no_consent(asked, problem.code, _NOT_READABLE)
+                result.gaps.add_refused(candidate.custodian, candidate.record, refusal)
             if is_list:
                 entry = msgspec.convert(candidate.entry, Record, from_attributes=True)
                 listed = _document_reference(asked, entry, self._patient)
@@ -195,7 +182,7 @@ class _Scan:
             elif resource:
                 resource["id"] = self._named.get(candidate.record, candidate.first)
                 if candidate.record in opened.unnamed:
-                    result.unnamed.append(resource["id"])
+                    result.gaps.add_unnamed(candidate.custodian, resource["id"])
             if resource and (rank := self._rank(candidate, resource)):
                 result.matches.append((rank, resource))
 
@@ -227,7 +214,7 @@ async def _searched_patients(asked: FhirRequest) -> dict[Patient, dict[str, str]
         try:
             record = await find_record(asked, name)
         except ProblemError as problem:
-            if problem.status not in (400, *_LEFT_OUT):
+            if problem.status not in (400, 403, 404, 410):
                 raise
             continue
         owner = await patient_of(asked, {"reference": record.patient})
@@ -241,35 +228,6 @@ def _read_page(text: str) -> Rank | None:
     if text and found is None:
         raise ProblemError(400, "request.invalid", "page must come from the link of the page before", field="page")
     return (int(found[1]), found[2]) if found else None
-
-
-def _warning(kind: str, result: _Result) -> Resource | None:
-    """Return the entry by which a Bundle says that it is incomplete, and names the records; None if it is complete."""
-    said = list[tuple[str, str]]()
-    if problems := result.problems:
-        reasons = "; ".join(dict.fromkeys(each.detail for each in problems.values()))[:1000]
-        names = _listed(DOCUMENT if kind == DOCUMENT else "Binary", problems)
-        said.append(
-            (next(iter(problems.values())).code, f"{len(problems)} records cannot be read now: {reasons} ({names})")
-        )
-    if result.unsearched:
-        detail = (
-            f"these records may hold more of the type {kind}, in a form that is not searched, such as CDA. Read them"
-        )
-        said.append(("search.not_searched", f"{detail}: {_listed('Binary', result.unsearched)}"))
-    if result.unnamed:
-        detail = "these records refer to a medicine that is missing, or that you cannot read now. Ask their hospital"
-        said.append(("search.medicine_unknown", f"{detail}: {_listed(kind, result.unnamed)}"))
-    said += [(f"source.{each.cause}", each.words()) for each in result.gaps]
-    if not said:
-        return None
-    outcomes = [operation_outcome(503, code, "The result is incomplete", detail) for code, detail in said]
-    issues = [each["issue"][0] | {"severity": "warning", "code": "incomplete"} for each in outcomes]
-    return {"resource": outcomes[0] | {"issue": issues}, "search": {"mode": "outcome"}}
-
-
-def _listed(kind: str, records: Iterable[str]) -> str:
-    return ", ".join(f"{kind}/{each}" for each in dict.fromkeys(records))
 
 
 def _document_reference(asked: FhirRequest, record: Record, patient: Patient) -> Resource:

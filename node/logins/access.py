@@ -18,7 +18,7 @@ from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.transaction import derived_id
 from node.api.services import Services, mark_own
 from node.contracts.access import why_withheld
-from node.contracts.entries import ACCESSES, CONSENTS, RECORDS, AccessEntry, RecordEntry
+from node.contracts.entries import ACCESSES, CONSENTS, RECORDS, AccessEntry, RecordEntry, present_name
 from node.contracts.protocol import version_in_force
 from node.contracts.record_state import load_versions
 from node.execution.quotas import Asker, room_for_refusals
@@ -795,6 +795,8 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
         raise LoginError(Failure.INVALID, error.code, str(error), field=error.field) from None
 
     def shown(each: Match, *, is_placed: bool) -> Candidate:
+        entry = RECORDS.get(services.ledger.state, each.record)
+        assert entry is not None, "a search finds only registered records"
         return Candidate(
             record=IdKind.RECORD.id(each.record),
             first=IdKind.RECORD.id(load_versions(services.ledger.state, each.record)[0]),
@@ -802,6 +804,7 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
             is_placed=is_placed,
             kind=each.kind,
             entry=show_record(services.ledger.state, each.record) if asked.kind == DOCUMENT else None,
+            custodian=present_name(entry.custodian, services.ledger.state),
             is_counted=treatment.is_counted(each.record),
         )
 

@@ -14,7 +14,7 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 
-from caretrace.answers.gaps import RecordGap
+from caretrace.answers.gaps import EhrCopy, RecordGap
 from caretrace.answers.record import Record
 from caretrace.keys.did import DidError, parse_did
 from caretrace.protocol.access import READS_MAX
@@ -371,6 +371,7 @@ class Candidate(msgspec.Struct, frozen=True, kw_only=True):
     is_placed: bool
     kind: str | None
     entry: Record | None
+    custodian: str = ""
     is_counted: bool = False
 
 
@@ -378,13 +379,14 @@ class Candidates(msgspec.Struct, frozen=True, kw_only=True):
     """The next records in order, and whether more follow.
 
     ``unsorted`` are all that may match at custodians who have not sorted theirs. Only their content tells their place.
-    ``gaps`` say what the hospitals have not copied from their EHRs.
+    ``gaps`` say what the hospitals have not copied from their EHRs, and ``ehr_copies`` when they last asked them.
     """
 
     sorted: tuple[Candidate, ...]
     unsorted: tuple[Candidate, ...]
     goes_on: bool
     gaps: tuple[RecordGap, ...] = ()
+    ehr_copies: tuple[EhrCopy, ...] = ()
 
 
 class ConsentRequest(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
