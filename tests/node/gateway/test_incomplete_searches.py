@@ -43,12 +43,15 @@ async def test_a_lost_record_makes_a_search_incomplete_and_is_named(north, south
 async def test_a_refusal_that_this_release_does_not_know_is_a_gap(north, south, chain, nodes, monkeypatch):
     kept, refused = await store(north, result(1, "2025-01-01"), result(2, "2025-01-02"))
     chain.grant(PIA, OF_SOUTH)
+    permitted = Gatekeeper._permitted
 
-    def refuse(_keeper, held):
+    def refuse(*arguments, **options):
+        held = permitted(*arguments, **options)
         if IdKind.RECORD.id(held.access.record) == refused:
             raise WithheldError("record.of_the_future", "a later release refuses it")
+        return held
 
-    monkeypatch.setattr(Gatekeeper, "_require_length", refuse)
+    monkeypatch.setattr(Gatekeeper, "_permitted", refuse)
 
     found, (gap,) = await search(south, "Observation")
     assert (found, gap["cause"], gap["code"], gap["record"]) == ([kept], "unknown", "record.of_the_future", refused)
