@@ -18,12 +18,14 @@ from caretrace.keys.did import encode_did
 from caretrace.protocol.people import AppointGuardian, FinishRecovery, IdentityEvidence, RegisterPatient
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction, encode_body, encode_envelope, sign_body, transaction_id
-from node.contracts.entries import PEOPLE
+from caretrace.protocol.treatment import BY_TREATMENT
+from node.contracts.entries import CONSENTS, PEOPLE, AccessEntry, RecordEntry
+from node.contracts.people import began_without_key
 from node.contracts.protocol import version_in_force
 from node.contracts.signers import is_unclaimed
 from node.fhir.people import Demographics, traits_of
 from node.member.context import MemberContext
-from node.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, why_refused
+from node.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, why_refused
 from node.member.threads import in_thread
 from node.people.patient_names import DESK_SYSTEM, Cause, Match, PatientNames, PatientNumbers, plain_number
 from node.vault.data_keys import DataKeys
@@ -178,7 +180,7 @@ class Registrar:
         """Return the file of the patient with these numbers (``system|value``), and register it if there is none.
 
         A patient gets one file, also if requests run at the same time, or the node is killed. A file that exists is
-        returned whatever the setting is. If it is unclaimed and its patient has objected, it is refused.
+        returned whatever the setting is. If it began without a key and its patient has objected, it is refused.
 
         Raises:
             RegistrationError: the code is ``registration.off``, ``.version``, ``.objected``, ``.incomplete``,
@@ -188,7 +190,7 @@ class Registrar:
         async with self._changing:
             numbers = await in_thread(self._with_spellings, numbers, person)
             did = await in_thread(self._owner, numbers)
-            if did is None or is_unclaimed(self._context.state, did):
+            if did is None or began_without_key(self._context.state, did):
                 await in_thread(self._require_no_objection, numbers, did)
             if did is not None:
                 await self._link(did, numbers, person)
@@ -247,10 +249,27 @@ class Registrar:
         return not any(each.key == key and each.cause.time_ms >= since_ms for each in checks)
 
     async def has_objected(self, did: bytes) -> bool:
-        """Tell whether a file is unclaimed, and its patient has objected here."""
-        if not is_unclaimed(self._context.state, did):
-            return False
-        return await in_thread(lambda: self.objections.find(self._numbers.numbers_of(did))) is not None
+        """Tell whether a file was registered without a key, and its patient has objected here. A claim ends nothing."""
+        return await self._objection_to(did) is not None
+
+    async def _objection_to(self, did: bytes) -> Objection | None:
+        if not began_without_key(self._context.state, did):
+            return None
+        return await in_thread(lambda: self.objections.find(self._numbers.numbers_of(did)))
+
+    async def check_read(self, permit: AccessEntry, record: RecordEntry) -> None:
+        """Refuse a permit that an objection closes. After a claim, the patient reads, and so do those she chooses.
+
+        Raises:
+            WithheldError: ``registration.objected``.
+        """
+        state, objection = self._context.state, await self._objection_to(record.patient)
+        if objection is None:
+            return
+        grant = CONSENTS.get(state, permit.consent) if permit.consent else None
+        is_unasked = permit.case is not None or permit.consent == BY_TREATMENT
+        if is_unclaimed(state, record.patient) or is_unasked or (grant and grant.time_ms < objection.cause.time_ms):
+            raise WithheldError("registration.objected", "the patient has objected to this file")
 
     def warning(self) -> str:
         """Say why the setting has no effect; empty if it has, or is off."""

@@ -267,8 +267,8 @@ class Gatekeeper:
         self.checked = checked
         self.on_failed_read: Callable[[bytes], None] = lambda _record: None
         """Gets each record that a reader may have, and that is missing or damaged here. Any thread calls it."""
-        self.has_objected: Callable[[bytes], Awaitable[bool]] | None = None
-        """Tells whether a patient without a key has objected to their file."""
+        self.checks: list[Callable[[AccessEntry, RecordEntry], Awaitable[None]]] = []
+        """Each raises ``WithheldError`` for a permit that this member refuses by what only it knows."""
         self.waiting = WaitingRecords(context, data_keys)
         self._note_repeats = note_repeats
         # One call serves up to 64 permits.
@@ -583,11 +583,11 @@ class Gatekeeper:
         """Return a permit whose record may be opened.
 
         Raises:
-            WithheldError: there is no such permit, the patient has objected to the file, or has to wait for the record.
+            WithheldError: there is no such permit, one of the ``checks`` refuses it, or the patient has to wait.
         """
         access, record = self._found(peer, access_id, state)
-        if self.has_objected and await self.has_objected(record.patient):
-            raise WithheldError("registration.objected", "the patient has objected to this file, which has no key")
+        for check in self.checks:
+            await check(access, record)
         if until_ms := await self.waiting.delay(access.requester, access.record):
             raise WithheldError(WAITS, why_waits(record.custodian, until_ms))
         return access

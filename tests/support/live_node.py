@@ -250,7 +250,7 @@ class MemberNode:
         names = PatientNames(self.data_keys, self.patient_numbers)
         notes = SearchNotes(folder / "logins", self.custodian)
         self.registrar = Registrar(context, self.data_keys, self.patient_numbers, names, is_on=False)
-        self.gatekeeper.has_objected = self.registrar.has_objected
+        self.gatekeeper.checks.append(self.registrar.check_read)
         self.patient_search = PatientSearch(self.context, names, notes, treats, self.registrar)
         self.misfiled = MisfiledRecords(self.custodian, kept, self.held, self.data_keys, clock)
         self.reader = Reader(self.context, self.gatekeeper)

@@ -254,7 +254,7 @@ async def test_an_objection_stops_the_registration_until_it_is_withdrawn(town: T
     assert await town.desk(f"{FILES}/objections", json=objection | {"withdraw": True}) == "objection.not_found"
 
 
-async def test_an_objection_closes_a_file_that_exists_until_its_patient_claims_it(town: Town) -> None:
+async def test_an_objection_closes_a_file_that_exists_and_a_claim_does_not_open_it(town: Town) -> None:
     did, chain = await town.register(), town.chain
     deposit = await town.north.deposits.take(content_of(b"Nuts"), About(patient=did, categories=("allergy",)))
     case = derived_id(
@@ -281,6 +281,9 @@ async def test_an_objection_closes_a_file_that_exists_until_its_patient_claims_i
     assert await town.search() == ([], [])
     await town.check(did, NEW)
     assert await town.sign(FinishRecovery(did, NEW.sealing_key), NEW, "north") == "ok"
+    assert (await read(), await town.register()) == ("registration.objected", "registration.objected")
+    assert await town.search() == ([], [])
+    await town.desk(f"{FILES}/objections", json={"number": "4712", "by": "Carla", "withdraw": True})
     assert (await read(), await town.register(), await town.search()) == ("served", did, ([did], []))
 
 
