@@ -127,7 +127,7 @@ def export_records(
 _OWN_REQUEST = "PATRQT"
 _WITHHELD_FILE = "WITHHELD.txt"
 _WITHHELD_WORDS = (
-    "The patient hides some records from the person who made this export. It lacks these records, their lines of the "
+    "Some records may be hidden from the person who made this export. It lacks these records, their lines of the "
     "trail, some consents, and research. The trail has no proof."
 )
 

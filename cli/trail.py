@@ -233,7 +233,7 @@ def _trail_answer(
     del fields["next"]
     if not found.withheld:
         del fields["withheld"]
-    note = "The patient hides some records from you. Their lines, and some others, are left out."
+    note = "Some records may be hidden from you. Their lines, and some others, are left out."
     answer = trail_answer(session, fields, form, columns)
     return replace(answer, note=note) if found.withheld else answer
 

@@ -157,8 +157,12 @@ SENSITIVITIES: dict[str, tuple[str, str]] = {
     "SUD": (SENSITIVITY_SYSTEM, "substance use disorder"),
     "TBOO": (SENSITIVITY_SYSTEM, "taboo: told to the patient by a physician first"),
     "VIO": (SENSITIVITY_SYSTEM, "violence"),
+    # Labels that older releases lack come last: the pages find the tags of the others by their places.
+    "ADOL": (SENSITIVITY_SYSTEM, "adolescent's own matter: closed to guardians"),
+    "NOPAT": (SENSITIVITY_SYSTEM, "not for the family: closed to guardians"),
 }
 """Labels of a record, by code: the code's system and its meaning. The ledger contains them only as keyed tags."""
+NOT_FOR_GUARDIANS = frozenset({"ADOL", "NOPAT"})
 
 PURPOSES: dict[str, str] = {
     "HMARKT": "healthcare marketing",

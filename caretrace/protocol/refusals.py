@@ -1255,7 +1255,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
 WITHHELD = "delegation.withheld"
 AT_THE_NODE: dict[str, Refusal] = {
     WITHHELD: Refusal(
-        "the patient hides some records from you, and this would tell you about them", "ask the patient", "refused"
+        "some records may be hidden from you, and this would tell you about them", "ask the patient", "refused"
     ),
     "emergency.number_unknown": Refusal(
         "no emergency of the last hour has this number",

@@ -32,7 +32,15 @@ from caretrace.protocol.ids import IdKind, consent_or_exclusion
 from caretrace.protocol.refusals import REFUSALS
 from caretrace.protocol.transaction import METHODS
 from node.api import rights
-from node.api.delegates import consent_viewer, excluded_caller, is_hidden, refuse_excluded, seen_consents, withheld
+from node.api.delegates import (
+    consent_viewer,
+    excluded_caller,
+    is_hidden,
+    refuse_excluded,
+    refuse_limited,
+    seen_consents,
+    withheld,
+)
 from node.api.record import custody_problems
 from node.api.replies import (
     Before,
@@ -221,6 +229,9 @@ class Consents:
         else:
             about = (asked.purpose, self._time_s)
             shown = check_consent(*question, *about, action=asked.action, known=known, is_for_patient=is_for_patient)
+        if shown.decision == "permit" and await self._is_closed_to(question[1], raw):
+            code = "consent.denied"
+            shown = ReadCheck(decision="deny", code=code, message=words_of(code), hint=hint_of(code))
         if shown.decision == "permit":
             await self._deny_if_waiting(shown, question[1], raw)
         shown.height = self._ledger.head.header.height
@@ -242,11 +253,17 @@ class Consents:
         await self._wholes.refresh_for(records)
         about = (asked.purpose, max(head.time_ms, self._wall_ms()), self._held.known, case)
         refused = await in_thread(lambda: check_reads(self._ledger.state, requester, records, *about), reads_only=True)
+        refused |= {each: "consent.denied" for each in records if await self._is_closed_to(requester, each)}
         shown = [
             RefusedRead(record=IdKind.RECORD.id(record), code=code, message=words_of(code), hint=hint_of(code))
             for record, code in refused.items()
         ]
         return ReadsCheck(refused=shown, height=head.height)
+
+    async def _is_closed_to(self, requester: bytes, record: bytes) -> bool:
+        """Tell whether the requester is a guardian of the record's patient, and its holder keeps it from them."""
+        entry, limits = RECORDS.get(self._ledger.state, record), self._services.guardian_limits
+        return entry is not None and record in (await limits.closed_to(requester, entry.patient)).records
 
     async def _deny_if_waiting(self, shown: ReadCheck, requester: bytes, record: bytes) -> None:
         """Turn a permit into a denial if the patient must wait until a clinician has explained a record."""
@@ -263,7 +280,7 @@ class Consents:
     ) -> DraftTrial:
         """The results that a draft of ``consent.grant`` or ``consent.exclude`` would have had on past requests."""
         did, head = person(patient, "patient"), self._ledger.head.header
-        refuse_excluded(request, self._services, did)
+        await refuse_limited(request, self._services, did)
         try:
             arguments = _DRAFTED[kind].decode(await request.body())
             state = draft(self._ledger.state, head, self._genesis, did, arguments)
@@ -348,7 +365,7 @@ class LabelRules:
         Only the patient's own hospital can read the labels of all hospitals, so only its node answers.
         """
         services, did = self._services, person(patient, "patient")
-        refuse_excluded(request, services, did)
+        await refuse_limited(request, services, did)
         with custody_problems():
             if (keeper := services.labels.keeper(did).name) != services.custodian.member:
                 detail, hint = "only the patient's own hospital can read all labels", f"ask the node of {keeper}"

@@ -1,5 +1,6 @@
 """Applies ``node.views.delegates`` to the caller of a route that shows a patient's data."""
 
+from dataclasses import replace
 from functools import partial
 
 from starlette.requests import Request
@@ -13,6 +14,7 @@ from node.api.rights import asker, seen, viewer_of
 from node.api.services import Services
 from node.contracts.entries import ACCESSES, CONSENTS, PEOPLE, RECORDS, Patient
 from node.member.threads import in_thread
+from node.records.guardian_limits import NOTHING_CLOSED
 from node.views.delegates import DelegateViewer, ExcludedDelegate, excluded_delegate
 from node.views.rendering import Keep, chain
 from node.views.trail import Viewer
@@ -26,18 +28,38 @@ def excluded_caller(request: Request, services: Services, patient: bytes) -> Exc
     return None if did is None else excluded_delegate(ledger.state, patient, did, ledger.head.header.time_ms // 1000)
 
 
+async def limited_caller(request: Request, services: Services, patient: bytes) -> ExcludedDelegate | None:
+    """Return the caller if records of this patient are hidden from them: by an exclusion, or as a guardian."""
+    did, delegate = asker(request), excluded_caller(request, services, patient)
+    closed = NOTHING_CLOSED if did is None else await services.guardian_limits.closed_to(did, patient)
+    if did is None or closed == NOTHING_CLOSED:
+        return delegate
+    delegate = delegate or ExcludedDelegate(did=did, patient=patient, time_s=services.context.now_s())
+    return replace(delegate, closed=closed.records)
+
+
 def withheld() -> ProblemError:
     """Return the error for an answer that would tell a delegate what is hidden from them."""
     return ProblemError(403, WITHHELD, words_of(WITHHELD), hint=hint_of(WITHHELD))
 
 
 def refuse_excluded(request: Request, services: Services, patient: bytes) -> None:
-    """Refuse an excluded delegate an answer that cannot be filtered, such as a proof.
+    """Refuse an excluded delegate an answer about rules or research that cannot be filtered.
 
     Raises:
         ProblemError: the caller is one.
     """
     if excluded_caller(request, services, patient):
+        raise withheld()
+
+
+async def refuse_limited(request: Request, services: Services, patient: bytes) -> None:
+    """Refuse an answer about records that cannot be filtered, such as a proof, if some are hidden from the caller.
+
+    Raises:
+        ProblemError: some are.
+    """
+    if await limited_caller(request, services, patient):
         raise withheld()
 
 
@@ -67,15 +89,17 @@ async def is_hidden(request: Request, services: Services, record: bytes, patient
     entry = RECORDS.get(state, record) if asker(request) else None
     if entry is None:
         return False
-    delegate = excluded_caller(request, services, patient or entry.patient)
+    delegate = await limited_caller(request, services, patient or entry.patient)
     if delegate is None and patient not in (None, entry.patient):
-        delegate = excluded_caller(request, services, entry.patient)
+        delegate = await limited_caller(request, services, entry.patient)
     if delegate is None:
         return False
     await services.wholes.refresh_for([record])
     known = await in_thread(services.held.known, record, reads_only=True)
     if delegate.sees_record(state, record, known):
         return False
+    if record in delegate.closed:
+        return True
     # A relative who is a physician keeps what they may read as one, such as in an emergency.
     treatment = request.scope["asked"].treatment(entry.patient)
     return treatment is None or not treatment.covers(record, known)
@@ -102,7 +126,7 @@ async def _is_hidden_line(request: Request, services: Services, line: Outcome) -
     record = getattr(event, "record", b"")
     about = RECORDS.get(state, record) if record else None
     patient = about.patient if about else getattr(event, "patient", None)
-    delegate = excluded_caller(request, services, patient) if patient else None
+    delegate = await limited_caller(request, services, patient) if patient else None
     if delegate is None:
         return False
     seen = {record} if about and not await is_hidden(request, services, record) else set()
@@ -124,7 +148,7 @@ async def is_hidden_thing(request: Request, services: Services, thing: IdKind, r
 
 async def trail_viewer(request: Request, services: Services, subject: bytes | None) -> Viewer | None:
     """Return the viewer for whom the trail of a person must be filtered; None if the caller may see all of it."""
-    delegate = None if subject is None else excluded_caller(request, services, subject)
+    delegate = None if subject is None else await limited_caller(request, services, subject)
     if delegate is None:
         return viewer_of(request)
     await services.wholes.refresh(delegate.patient)

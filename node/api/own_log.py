@@ -78,7 +78,7 @@ from node.access_log.seals import (
 from node.access_log.store import END_MS, LogError
 from node.access_log.summary import summarize
 from node.api import rights
-from node.api.delegates import excluded_caller, refuse_excluded, trail_viewer
+from node.api.delegates import limited_caller, refuse_limited, trail_viewer
 from node.api.people import links_of
 from node.api.replies import (
     FHIR_MEDIA_TYPE,
@@ -361,7 +361,7 @@ class LogLines:
     @route("GET /v1/audit/patients/{did}/log", reveals=Reveals.TRAIL, people=rights.patient_in_path, view=OWN_FILES)
     async def log(self, request: Request, did: PathDid, seal: SealNumber = None) -> LogPage:
         """How often this member has released keys of a patient's records again, with the proofs to its seals."""
-        refuse_excluded(request, self._services, person(did, "did"))
+        await refuse_limited(request, self._services, person(did, "did"))
         try:
             page = await in_thread(self._services.own_log.page, encode_did(person(did, "did")), seal)
         except LogError as error:
@@ -527,11 +527,11 @@ class AccessHistoryRoutes:
             first = owner
         else:
             return _Person([whose.number], {})
-        refuse_excluded(request, services, first)
+        await refuse_limited(request, services, first)
         dids = [first]
         for did in dids:
             dids += {link.other for link in links_of(services, did) if link.other and link.other not in dids}
-        dids = [did for did in dids if not excluded_caller(request, services, did)]
+        dids = [did for did in dids if not await limited_caller(request, services, did)]
         passes = ((services.patient_logs.patient_of(each, self._member), each) for each in whose.passes)
         return _Person([*map(encode_did, dids)], {encode_did(did): each for did, each in passes if did})
 

@@ -57,7 +57,7 @@ from caretrace.protocol.record import forget_preimage
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from caretrace.protocol.transaction import decode_transaction
 from node.api import rights
-from node.api.delegates import excluded_caller, is_hidden, withheld
+from node.api.delegates import excluded_caller, is_hidden, limited_caller, withheld
 from node.api.ledger import BULK_MIN, Wait, all_refused
 from node.api.people import links_of
 from node.api.replies import (
@@ -178,7 +178,7 @@ class Records:
             # Attack: notes at the same time in two trails show that both belong to one person. So only one is made.
             await self._services.listings.note(did, asker(request))
         if not overview:
-            found.withheld = bool(excluded_caller(request, self._services, did)) or UNSET
+            found.withheld = bool(await limited_caller(request, self._services, did)) or UNSET
             return found
         reader = None if is_own else asker(request)
         shown = await _show_overview(self._services, did, reader, found.records, overview)

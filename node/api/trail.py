@@ -16,7 +16,7 @@ from caretrace.keys.did import is_did, parse_did
 from caretrace.protocol.codec import encode
 from caretrace.protocol.ids import IdKind
 from node.api import rights
-from node.api.delegates import is_hidden, refuse_excluded, trail_viewer, withheld
+from node.api.delegates import is_hidden, refuse_limited, trail_viewer, withheld
 from node.api.replies import MSGPACK, Content, PathDid, ProblemError, TypedId, not_found, person, typed
 from node.api.rights import viewer_of
 from node.api.routes import (
@@ -163,7 +163,7 @@ class Audits:
         patient = person(did, "did")
         if not isinstance(PEOPLE.get(self._ledger.state, patient), Patient):
             raise not_found("patient", "identity.unknown")
-        refuse_excluded(request, self._services, patient)
+        await refuse_limited(request, self._services, patient)
         pages = TrailPages(self._ledger, patient)
         if before is None:
             return Response(

@@ -351,12 +351,17 @@ def may_act(state: StateReader, patient: bytes, delegate: bytes, scope: str, tim
     return not (person.revoked_ms or is_removed(person.member, state) or is_asleep(state, patient, delegate, entry))
 
 
+def is_guardian(state: StateReader, patient: bytes, did: bytes) -> bool:
+    """Tell whether hospitals have appointed a person for a patient, and nobody has ended that. It may have expired."""
+    return bool(GUARDIANS.get(state, patient, did))
+
+
 def is_asleep(state: StateReader, patient: bytes, delegate: bytes, entry: DelegationEntry) -> bool:
     """Tell whether a delegation waits for the patient's yes, because the delegate has changed hospital.
 
     A guardian's does not, because the patient may be unable to answer.
     """
-    return entry.time_ms <= asleep_until_ms(state, patient, delegate) and not GUARDIANS.get(state, patient, delegate)
+    return entry.time_ms <= asleep_until_ms(state, patient, delegate) and not is_guardian(state, patient, delegate)
 
 
 def reads_as_patient(state: StateReader, patient: bytes, did: bytes, time_s: int) -> bool:

@@ -230,6 +230,12 @@ def security_labels(resource: dict[str, Any]) -> tuple[str, ...]:
     return _labels_of(objects_of(resource))
 
 
+def stated_labels(resource: dict[str, Any]) -> tuple[str, ...]:
+    """Return the labels of a resource, as ``security_labels`` does, and those of the documents attached to it."""
+    contents = contents_of(in_r4(resource))
+    return _labels_of(contents.own + contents.attached)
+
+
 def _labels_of(objects: _Objects) -> tuple[str, ...]:
     found: dict[str, None] = {}
     for _, each in objects:

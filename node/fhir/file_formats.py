@@ -12,7 +12,7 @@ from typing import Any, NamedTuple, NoReturn
 from xml.parsers import expat
 from xml.sax.saxutils import quoteattr
 
-from caretrace.protocol.codes import CATEGORIES, SENSITIVITIES, labels_including
+from caretrace.protocol.codes import CATEGORIES, NOT_FOR_GUARDIANS, SENSITIVITIES, labels_including
 from node.fhir.elements import FIRST_DAY, R4_TYPES, URI_SYSTEM, FhirError, once_each
 from node.fhir.file_text import OLD_WORD, PDF, ZIP, decode_text, is_text
 
@@ -445,8 +445,8 @@ _ESCAPE = re.compile(rb"\\[nr]?")
 
 
 def _all_labels() -> tuple[str, ...]:
-    """Return labels with which every exclusion by label is about a record; not ``TBOO``, which delays patients."""
-    names = [code for code in SENSITIVITIES if code != "TBOO"]
+    """Return labels with which every exclusion by label is about a record, but none that holds back the family."""
+    names = [code for code in SENSITIVITIES if code not in {"TBOO", *NOT_FOR_GUARDIANS}]
     # What many exclusions mean comes first, so that the others need no label of their own.
     names.sort(key=lambda code: -len(labels_including(code)))
     found: list[str] = []

@@ -47,6 +47,7 @@ from node.member.followers import SingleJob
 from node.member.threads import in_thread
 from node.metrics import Metrics
 from node.people.staff import Staff
+from node.records.guardian_limits import GuardianLimits
 from node.vault.errors import VaultError
 from node.vault.small_files import remove_remains, transaction
 from node.vault.store import ROWS_AT_ONCE, SecretRows, Store
@@ -388,9 +389,18 @@ UNSAVED_BLOCKS_MAX = 1000
 class Subscriptions:
     """The addresses of this member's people. One address gets a person's own news, and that of those they act for."""
 
-    def __init__(self, context: MemberContext, store: MailStore, on_queued: Callable[[], None], *, is_on: bool) -> None:
+    def __init__(
+        self,
+        context: MemberContext,
+        store: MailStore,
+        limits: GuardianLimits,
+        on_queued: Callable[[], None],
+        *,
+        is_on: bool,
+    ) -> None:
         """Use a store; ``is_on`` says whether the node can send mail."""
         self._context = context
+        self._limits = limits
         self.member = context.member
         self.is_on = is_on
         self._on_queued = on_queued
@@ -543,7 +553,7 @@ class Subscriptions:
             for height, time_ms, news in found:
                 for person in (self._people or set()) & set(_audience(self._context.state, news, now_ms // 1000)):
                     entry = entries[person] = entries.get(person) or await self.show(person)
-                    if entry.confirmed and height > entry.since_height:
+                    if entry.confirmed and height > entry.since_height and not await self._is_closed(person, news):
                         notes.append(Note(person, entry.confirmed, news.kind, time_ms, news.patient, news.actor))
         # Blocks without news may be searched again after a restart, so most need no write.
         if notes or progress.gaps != self._saved.gaps or progress.height > self._saved.height + UNSAVED_BLOCKS_MAX:
@@ -551,6 +561,11 @@ class Subscriptions:
             self._saved = progress
             self._on_queued()
         self._progress = progress
+
+    async def _is_closed(self, person: bytes, news: News) -> bool:
+        """Tell whether news is about the read of a record that is closed to this person, as a guardian."""
+        access = ACCESSES.get(self._context.state, news.access) if news.kind == "read" else None
+        return access is not None and access.record in (await self._limits.closed_to(person, news.patient)).records
 
     async def _keep(self, person: bytes, entry: Subscriber, notes: list[Note]) -> Subscriber:
         assert self._people is not None, "the store was loaded"
@@ -633,13 +648,19 @@ class Mailer:
     """
 
     def __init__(
-        self, context: MemberContext, store: MailStore, server: MailServer, staff: Staff, metrics: Metrics
+        self,
+        context: MemberContext,
+        store: MailStore,
+        server: MailServer,
+        staff: Staff,
+        metrics: Metrics,
+        limits: GuardianLimits,
     ) -> None:
         """Connect the parts; nothing is read or sent before its ``followers`` run."""
         self._context = context
         sending = _Dispatch(context, self.send)
         self.followers = (_NewsSearch(context, self._collect), sending) if server.is_set_up else ()
-        self.subscriptions = Subscriptions(context, store, sending.rescan, is_on=server.is_set_up)
+        self.subscriptions = Subscriptions(context, store, limits, sending.rescan, is_on=server.is_set_up)
         self.pages = ""
         self.waiting = 0
         self.problem = ""

@@ -1,4 +1,4 @@
-"""Decides what a delegate sees of a patient who hides something from them (docs/security.md, Delegates).
+"""Decides what a delegate or guardian sees if something is hidden from them (docs/security.md, Delegates).
 
 They see that something is hidden, and not what: no hidden record, no line about one, no research, and no condition of
 a rule that could name the topic.
@@ -20,18 +20,22 @@ from node.views.trail import LedgerReader, Viewer
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ExcludedDelegate:
-    """A delegate whom an exclusion of the patient names. ``categories`` are those that such exclusions name."""
+    """A delegate whom an exclusion of the patient names, or a guardian to whom the hospitals have ``closed`` records.
+
+    ``categories`` are those that such exclusions name.
+    """
 
     did: bytes
     patient: bytes
     time_s: int
-    categories: frozenset[str]
+    categories: frozenset[str] = frozenset()
+    closed: frozenset[bytes] = frozenset()
 
     def sees_record(self, state: StateReader, record: bytes, known: RecordFacts | None) -> bool:
         """Tell whether the delegate may know of a record. ``known`` has the details that a holder checks."""
         entry = RECORDS.get(state, record)
         # The exclusion says nothing about a linked DID's records, which may be about the same topic.
-        if entry is None or entry.patient != self.patient:
+        if entry is None or entry.patient != self.patient or record in self.closed:
             return False
         return decide_for_delegate(state, self.did, record, entry, "FAMRQT", self.time_s, known).is_permitted
 

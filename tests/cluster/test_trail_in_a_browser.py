@@ -170,7 +170,7 @@ def hide_from_him(phone: Browser, network: RunningNetwork, her_page: str, record
     network.settle()
 
     phone.run("location.reload()")
-    phone.see("#withheld", "The patient hides some records from you")
+    phone.see("#withheld", "Some records may be hidden from you")
     assert phone.run("return document.querySelectorAll('[data-came=read], [data-came=ehr], .alarm').length") == 0
 
     phone.open(her_page)

@@ -88,7 +88,7 @@ def test_a_relative_sees_that_something_is_hidden_and_what_is_left(family: Famil
     run, at = family.network.run, family.at("otto")
 
     assert run("consent", "list", "--patient", "vera", *at).stdout.count("conditions are hidden from you") == 3
-    assert "hides some records from you" in run("audit", "patient", "vera", *at).stderr
+    assert "may be hidden from you" in run("audit", "patient", "vera", *at).stderr
     listed = family.network.ask("record", "list", "--patient", "vera", *at)
     assert [each["record"] for each in listed["records"]] == [family.visible]
 

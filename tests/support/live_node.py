@@ -43,6 +43,7 @@ from node.records.copies import Copies
 from node.records.deposits import Deposits
 from node.records.filing import FilingParts, PatientTurns
 from node.records.filing_plan import KnownRecords
+from node.records.guardian_limits import GuardianLimits
 from node.records.held_records import HeldRecords, RecordLinks
 from node.records.inspection import Inspection
 from node.records.labels import LabelKeys, Labels
@@ -250,7 +251,8 @@ class MemberNode:
         names = PatientNames(self.data_keys, self.patient_numbers)
         notes = SearchNotes(folder / "logins", self.custodian)
         self.registrar = Registrar(context, self.data_keys, self.patient_numbers, names, is_on=False)
-        self.gatekeeper.checks.append(self.registrar.check_read)
+        self.guardian_limits = GuardianLimits(context, self.held, self.data_keys, names, topics_age=14)
+        self.gatekeeper.checks += [self.registrar.check_read, self.guardian_limits.check_read]
         self.patient_search = PatientSearch(self.context, names, notes, treats, self.registrar)
         self.misfiled = MisfiledRecords(self.custodian, kept, self.held, self.data_keys, clock)
         self.reader = Reader(self.context, self.gatekeeper)
@@ -293,7 +295,7 @@ class MemberNode:
     def new_mailer(self, settings: MailSettings, metrics: Metrics) -> Mailer:
         home = Home(self.folder)
         store, server = MailStore(home.mail_file, self.custodian, self.store), MailServer(home, settings)
-        return Mailer(self.context, store, server, self.staff, metrics)
+        return Mailer(self.context, store, server, self.staff, metrics, self.guardian_limits)
 
     @cached_property
     def trade(self) -> SupplyChain:

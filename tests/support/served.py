@@ -63,6 +63,7 @@ def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> Services:
         "registrar": node.registrar,
         "forgetting": node.forgetting,
         "held": node.held,
+        "guardian_limits": node.guardian_limits,
         "misfiled": node.misfiled,
         "staff": node.staff,
         "key_boxes": node.key_boxes,

@@ -14,7 +14,7 @@ import { seal } from './seals.js';
 
 // The same as SENSITIVITIES in caretrace/protocol/codes.py.
 export const LABELS = ['U', 'L', 'M', 'N', 'R', 'V', 'BH', 'COGN', 'DVD', 'EMOTDIS', 'ETH', 'ETHUD', 'GDIS', 'HIV', 'MH', 'MST', 'OPIOIDUD',
-  'PREGNANT', 'PSY', 'PSYTHPN', 'SCA', 'SDV', 'SEX', 'SICKLE', 'SPI', 'STD', 'SUD', 'TBOO', 'VIO'];
+  'PREGNANT', 'PSY', 'PSYTHPN', 'SCA', 'SDV', 'SEX', 'SICKLE', 'SPI', 'STD', 'SUD', 'TBOO', 'VIO', 'ADOL', 'NOPAT'];
 const PATH = '/v1/label-rules';
 const DOMAIN = utf8('CARETRACE/label-question/1');
 const QUESTION_BYTES = 16 * 1024;

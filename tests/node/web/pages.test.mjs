@@ -518,7 +518,7 @@ test('nested provisions are said as the ledger decides them', async () => {
 test('an excluded delegate learns that something is left out, and the patient that a delegate has ended an exclusion', async () => {
   assert.match(await said({}, 'exclusion', { withheld: true }), /may not read a part of your records.*conditions are hidden from you/);
   const seen = async (looks) => (await page('seen', { ...own, '/v1/status': status, [`/v1/people/${BEN}`]: { member: 'north' }, '/v1/looks': looks })).textContent;
-  assert.match(await seen({ ...listing()['/v1/looks'], withheld: true }), /The patient hides some records from you/);
+  assert.match(await seen({ ...listing()['/v1/looks'], withheld: true }), /Some records may be hidden from you/);
   const ended = listing({ ...LINE, action: 'end-exclusion', state: 'done', record: null })['/v1/looks'];
   assert.match(await seen(ended), /Dr Ben Osei acted for you and ended an exclusion/);
 });
