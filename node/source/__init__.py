@@ -2,8 +2,11 @@
 
 | file | job |
 |---|---|
-| ``ehr`` | the FHIR client: searches, reads and exports. ``smart`` has its key and its assertions |
-| ``patients`` | finds the EHR's patient for a number or a name. ``directory`` does so for an emergency |
+| ``ehr`` | the FHIR client: logins, pages and reads. ``smart`` has its keys and its assertions |
+| ``outcomes``, ``scopes`` | tell from the EHR's warnings and from its token whether it has withheld something |
+| ``presets`` | what US Core and each vendor require. ``searches`` asks for one type in that way |
+| ``patients`` | finds the EHR's patient for a number, and ``births`` for a name. ``directory`` serves emergencies |
+| ``checks`` | tries all of this for ``caretrace source test`` |
 | ``merges`` | decides which of those patients are a file's person, and undoes a wrong merge |
 | ``occasions`` | tells whether a consent, a treatment or an emergency needs a file |
 | ``progress`` | stores what was copied of each file, and what was refused. ``targets`` lends that to one task |

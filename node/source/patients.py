@@ -1,4 +1,4 @@
-"""Finds a person among the EHR's patients: by the hospital's numbers, or by name and birth date. It all blocks."""
+"""Finds a person among the EHR's patients by the hospital's numbers. It all blocks."""
 
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
@@ -21,10 +21,9 @@ from node.fhir.people import (
     same_people,
     traits_of,
 )
-from node.source.ehr import NAME, Ehr, EhrError, EhrRefusedError, by_identifier, parameter
+from node.source.ehr import NAME, Ehr, EhrError, EhrRefusedError, by_identifier
 
 MERGES_MAX = 64
-WORDS_MAX = 4
 
 Json = dict[str, Any]
 
@@ -200,21 +199,6 @@ def _merged_with(ehr: Ehr, patient: Json, found: dict[str, Json]) -> Iterable[Js
 
 def _is_unmerged(patient: Json) -> bool:
     return patient.get("active") is not False and not merged_with(patient)
-
-
-def find_by_birth(ehr: Ehr, day: str, name: str) -> list[Json]:
-    """Return the current patients who were born on a day. ``name`` narrows the search only if the EHR demands that.
-
-    Raises:
-        EhrError: it does not answer.
-    """
-    query = f"Patient?birthdate={day}"
-    try:
-        found = _patients(ehr, query)
-    except EhrRefusedError:
-        words = name.replace(",", " ").split()[-WORDS_MAX:]
-        found = [each for word in words for each in _patients(ehr, f"{query}&family={parameter(word)}")]
-    return [each for each in found if not is_replaced(each) and each.get("birthDate") == day]
 
 
 def _patients(ehr: Ehr, query: str) -> list[Json]:

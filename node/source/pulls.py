@@ -24,12 +24,13 @@ from node.member.threads import in_thread
 from node.people.unclaimed import Registrar
 from node.records.filing_plan import FilingError
 from node.records.labels import LabelKeyError
-from node.source.ehr import NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, by_identifier
+from node.source.ehr import GONE, NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, by_identifier
 from node.source.intake import NOT_PERMITTED, Intake, Tally, Target, digest_of
 from node.source.merges import Merges
 from node.source.occasions import may_add, newest_occasion
 from node.source.patients import EhrPerson, IdentityError, find_candidates
 from node.source.progress import STAY_UNREAD, WHOLE_FILE, ProgressStore, Reading
+from node.source.searches import search_kind
 from node.source.targets import NOBODY, Targets
 
 FIRST_KINDS = ("AllergyIntolerance", "MedicationRequest", "MedicationStatement", "Condition")
@@ -39,6 +40,7 @@ RESULTS = ("DiagnosticReport", "Observation")
 STAYS = ("Encounter", "EpisodeOfCare")
 STAYS_READ_MAX = 20
 """If resources name more unknown stays, one search for all stays is quicker than their reads."""
+PARTIAL = "source.partial"
 PARTS_MAX = 256
 BATCH_BYTES_MAX = 64 << 20
 
@@ -71,7 +73,7 @@ class Pulls:
         self._context, self._settings, self._ehr, self._registrar = context, settings, ehr, registrar
         self._intake, self._targets, self._merges, self._progress = intake, targets, merges, progress
         self.numbers_of = targets.numbers_of
-        stated = [each.partition("?")[0] for each in settings.searches] if settings.fhir else []
+        stated = ehr.plan.kinds if settings.fhir else []
         self.kinds = [
             *dict.fromkeys((*(each for each in (*FIRST_KINDS, STAYS[0], *RESULTS) if each in stated), *stated))
         ]
@@ -188,32 +190,36 @@ class Pulls:
             readings, tally, found = await self._readings(patient, kinds), Tally({}, []), dict[str, bytes]()
             for kind in kinds:
                 found |= await self._search(target, kind, tally)
-            failed = {each.entry for each in tally.problems}
+            failed = {each.entry for each in tally.problems if each.code != PARTIAL}
+            partial = {each.entry for each in tally.problems}
             copied = (name for name, each in target.copies.entries.items() if not each.is_withdrawn)
             for name in [name for name in copied if name not in found and _kind(name) in {*kinds} - failed]:
-                found |= await self._read_missing(target, name, tally)
+                found |= await self._read_missing(target, name, tally, may_hide=_kind(name) in partial)
             changed = {name: each for name, each in found.items() if _has_changed(target, name, each)}
             await self._file(target, changed, tally, {})
             await self._finish(patient, readings, tally)
 
     async def _search(self, target: Target, kind: str, tally: Tally) -> dict[str, bytes]:
         found = dict[str, bytes]()
-        conditions = [each.partition("?")[2] for each in self._settings.searches if each.partition("?")[0] == kind]
-        for own_id, condition in ((one, other) for one in target.person.ids for other in conditions or [""]):
+        conditions = self._ehr.plan.conditions.get(kind, [""])
+        for own_id, condition in ((one, other) for one in target.person.ids for other in conditions):
             try:
-                matches = await ask(self._ehr.search_patient, kind, own_id, condition)
+                matches = await ask(search_kind, self._ehr, kind, own_id, condition)
             except EhrRefusedError as error:
                 tally.problems.append(self._intake.problem(kind, error.code, error))
                 continue
             found |= matches.resources
             if matches.doubt:
-                tally.problems.append(self._intake.problem(kind, "source.partial", matches.doubt))
+                tally.problems.append(self._intake.problem(kind, PARTIAL, matches.doubt))
         return found
 
-    async def _read_missing(self, target: Target, name: str, tally: Tally) -> dict[str, bytes]:
-        """Read a resource that the search has left out. Return it, or withdraw its record."""
+    async def _read_missing(self, target: Target, name: str, tally: Tally, *, may_hide: bool) -> dict[str, bytes]:
+        """Read a resource that the search has left out. Return it, or withdraw its record.
+
+        ``may_hide``: the EHR has withheld a part of the search, so its 404 does not show a deletion.
+        """
         try:
-            content = await ask(self._ehr.read, name)
+            content = await ask(self._ehr.read, name, (410,) if may_hide else GONE)
         except EhrRefusedError as error:
             detail = f"the search no longer lists it, and its record may be outdated: {error}"
             tally.problems.append(self._intake.problem(name, error.code, detail))

@@ -1,6 +1,10 @@
-"""Four hospitals type docs/operating/go-live.md with the installed package, beside real programs."""
+"""Four hospitals type docs/operating/go-live.md with the installed package, beside real programs.
+
+The EHR is as strict as Epic. ``GO_LIVE_EHR`` chooses another of ``VENDORS``; ``test_vendors.py`` covers all of them.
+"""
 
 import json
+import os
 import re
 import shlex
 import shutil
@@ -29,6 +33,7 @@ from tests.support.real_servers import nginx, nginx_with, rsyslog_with
 from tests.support.source_tree import ROOT
 from tests.support.tls_front import make_certificate
 from tests.support.typed_pages import Reader, commands_of
+from tests.support.vendor_ehrs import VENDORS, UsCore
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -38,6 +43,10 @@ FOUNDERS = ("north", "east", "south", "west")
 TYPED_BY = {"1": FOUNDERS, "2": ("north", "south"), "3": ("north",), "4": ("north", "south"), "5": ("north",)}
 ONE_HOSPITAL = "# one hospital"
 PASSPHRASE = "of an operator"
+VENDOR: type[UsCore] = VENDORS[os.environ.get("GO_LIVE_EHR", "epic")]
+LABORATORY = [
+    {"coding": [{"system": "http://terminology.hl7.org/CodeSystem/observation-category", "code": "laboratory"}]}
+]
 ACTIVE = {"coding": [{"system": "http://terminology.hl7.org/CodeSystem/allergyintolerance-clinical", "code": "active"}]}
 
 
@@ -52,7 +61,7 @@ class Machine:
         self.host = f"{name}.localhost"
         self.url = f"https://{self.host}:{self._https}"
         self.others: dict[str, str] = {}
-        """The addresses of the provider and the EHR, by those on the page."""
+        """The addresses of the provider and the EHR, and its settings, by those on the page."""
         self._environment = {"PATH": f"{programs}:/usr/bin:/bin", "HOME": str(self.root)}
         for each in ("etc/caretrace", "etc/pacs", "var/log/pacs", "run/caretrace-gateway"):
             (self.root / each).mkdir(parents=True)
@@ -145,6 +154,7 @@ class Pilot:
         self.ehr: RealEhr = stack.enter_context(real_ehr(folder, free_port()))
         self.ehr_login: MockEhr = stack.enter_context(mock_ehr())
         others = {"https://login.north.example": self._provider(stack), "https://ehr.north.example": self._ehr(stack)}
+        others['preset = "epic"'] = "\n".join(f'{name} = "{value}"' for name, value in VENDOR.settings.items())
         for machine in self.machines.values():
             machine.others = others
             self._hand_files_to(machine)
@@ -176,6 +186,7 @@ class Pilot:
         login = self.ehr_login
         login.origin = self._behind_tls(stack, login.origin)
         login.base, login.upstream, login.keys = f"{login.origin}/fhir", self.ehr.base, []
+        login.mode = VENDOR()
         return login.origin
 
     def _hand_files_to(self, machine: Machine) -> None:
@@ -194,7 +205,8 @@ def admit_otto(ehr: RealEhr) -> None:
     ehr.create(entry("AllergyIntolerance", "", "Penicillin", otto, criticality="high", clinicalStatus=ACTIVE))
     ehr.create(entry("MedicationRequest", "", "Warfarin", otto))
     for each in range(45):
-        ehr.create(entry("Observation", "", f"Test {each}", otto, valueQuantity={"value": each, "unit": "mg/dL"}))
+        value = {"value": each, "unit": "mg/dL"}
+        ehr.create(entry("Observation", "", f"Test {each}", otto, valueQuantity=value, category=LABORATORY))
 
 
 @pytest.fixture(scope="module")

@@ -142,7 +142,7 @@ async def test_an_emergency_gets_allergies_while_other_files_hang(town):
         await until(lambda: len(hanging) == FILES_AT_ONCE)
 
         await town.open_emergency()
-        await until(lambda: PIA.key in town.source.progress.files)
+        await until(lambda: ALLERGY in getattr(town.source.progress.files.get(PIA.key), "readings", ()))
         assert (await town.texts(ALLERGY), len(hanging)) == (["Penicillin"], FILES_AT_ONCE)
 
         released.set()
@@ -350,8 +350,8 @@ async def test_an_outage_shows_in_searches_and_in_the_status_and_ends_by_itself(
 
 
 async def test_a_type_that_fails_or_is_refused_holds_up_no_other(town):
-    answers = {ALLERGY: outcome(500, "oops"), "Observation": outcome(400, "category is required")}
-    town.ehr.intercept = lambda path: None if "category=" in path else answers.get(path.partition("?")[0])
+    answers = {ALLERGY: outcome(500, "oops"), "Observation": outcome(400, "code is required")}
+    town.ehr.intercept = lambda path: answers.get(path.partition("?")[0])
     laboratory = [{"coding": [{"code": "laboratory"}]}]
     await copy(
         town, PENICILLIN, entry("Condition", "c1", "Asthma"), entry("Observation", "o1", "K", category=laboratory)
@@ -359,7 +359,7 @@ async def test_a_type_that_fails_or_is_refused_holds_up_no_other(town):
     assert await town.texts("Condition") == ["Asthma"]
     assert [(await town.search(each))[1] for each in answers] == [["source.unreachable"], ["source.refused"]]
 
-    del answers[ALLERGY]
+    answers.clear()
     town.start(searches=(ALLERGY, "Observation?category=laboratory", "Observation?category=vital-signs"))
     await town.refresh()
     assert (await town.texts(ALLERGY), await town.texts("Observation")) == (["Penicillin"], ["K"])
