@@ -107,8 +107,8 @@ def create(folder: Path, recipients: tuple[str, ...], oldest_s: int, make_room: 
         "sealed_bytes": made.sealed_bytes,
         "expired": list(made.expired),
     }
-    words = "See which records these are: caretrace vault verify" if made.damaged else None
-    return replace(_answer_with_damage(fields, made.damaged, words), note=note)
+    words = "The backup has everything else. See what to do: caretrace health, and caretrace vault verify"
+    return replace(_answer_with_damage(fields, made.damaged, words if made.damaged else None), note=note)
 
 
 def _note_attempt(home: Home, made_ms: int | None, failure: str) -> str:
@@ -228,7 +228,7 @@ def restore(folder: Path, key_file: Path, name: str | None, home: Path | None, p
     if missing:
         mend = f"caretrace vault verify --backup {shlex.quote(str(folder / 'vault'))} {home_option(place.path)}"
         words += f"\nThen look for the missing records in the ciphertext of older backups: {mend}"
-    return _answer_with_damage(fields, missing | restored.missing_months, words)
+    return _answer_with_damage(fields, missing | restored.missing_files, words)
 
 
 def _check_no_home(folder: Path, home: Home, config: Config) -> None:

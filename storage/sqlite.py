@@ -124,11 +124,48 @@ def compact(file: sqlite3.Connection) -> bool:
     Return False if a reader still needs the old pages. Then call it again later.
     """
     file.execute("VACUUM")
+    return empty_log(file)
+
+
+def empty_log(file: sqlite3.Connection) -> bool:
+    """Move the write-ahead log into its file, and empty it. Return False at once if a reader still needs the log."""
     file.execute("PRAGMA busy_timeout = 0")
     try:
         return not file.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]
     finally:
         file.execute(f"PRAGMA busy_timeout = {BUSY_S * 1000:.0f}")
+
+
+def is_damage(error: BaseException) -> bool:
+    """Tell whether an error says that a file is damaged."""
+    # The low byte is the kind of error, and the others say where it happened.
+    return isinstance(error, FileDamagedError) or getattr(error, "sqlite_errorcode", 0) & 0xFF in DAMAGED
+
+
+def damage_of(path: Path) -> str:
+    """Read a whole file, and compare its indexes with its tables. Return the first damage; empty if there is none.
+
+    Others may write meanwhile. SQLite has no checksums, so a changed value shows only if an index has it too.
+
+    Raises:
+        sqlite3.Error: the file cannot be checked now.
+    """
+    try:
+        with closing(_connect_existing(path)) as file:
+            file.text_factory = bytes
+            (found,) = file.execute("PRAGMA integrity_check(1)").fetchone()
+    except UnicodeDecodeError:  # SQLite's message quotes a damaged definition of a table.
+        return "malformed database schema"
+    except sqlite3.DatabaseError as error:
+        if is_damage(error) or error.sqlite_errorcode == sqlite3.SQLITE_ERROR:
+            return str(error)
+        raise
+    return "" if found == b"ok" else str(found.decode(errors="replace").splitlines()[-1])
+
+
+def _connect_existing(path: Path) -> sqlite3.Connection:
+    # For writing if the disk allows it: only a writer can undo the transaction that a crash has left.
+    return sqlite3.connect(f"{path.resolve().as_uri()}?mode=rw", timeout=BUSY_S, uri=True)
 
 
 @contextmanager
@@ -138,6 +175,8 @@ def _checked(file: sqlite3.Connection, path: Path) -> Iterator[sqlite3.Connectio
         yield file
     except BaseException as error:
         file.close()
-        if getattr(error, "sqlite_errorcode", None) in DAMAGED:
+        if isinstance(error, UnicodeDecodeError):
+            raise FileDamagedError(f"{path}: malformed database schema") from None
+        if is_damage(error):
             raise FileDamagedError(f"{path}: {error}") from None
         raise

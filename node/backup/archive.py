@@ -23,10 +23,11 @@ from pyrage import x25519
 
 from caretrace.keys.keyfile import KeyFile
 from caretrace.keys.private_file import PrivateFileError, private_writer, read_private, write_private
-from node.backup.sets import DATA_KEYS, LOG_PREFIX, OWN_LOG, TRADE, BackupError, Backups, digest_of
+from node.backup.sets import DATA_KEYS, LOG_PREFIX, OWN_LOG, TRADE, BackupError, Backups, digest_of, name_in_home
 from node.config import CONFIG_BYTES_MAX, OWN_LOG_FILE, Config, Home, parse_config
 from node.vault.folder import Folder, write_error
 from node.vault.mounts import ROW_KEYS, UNPACKED_KEYS
+from storage.sqlite import damage_of, is_damage
 
 Progress = Callable[[int, int], None]
 """Gets how many things are done, and how many there are."""
@@ -169,40 +170,53 @@ PathsFor = Callable[[Config], PathOf]
 """Returns the function for that, once the settings are known; it may reject them."""
 
 
-def write_archive(file: IO[bytes], home: Home, config: Config, months: SharedMonths) -> None:
+class _DamagedFileError(Exception):
+    """A database of the home is damaged."""
+
+
+def write_archive(file: IO[bytes], home: Home, config: Config, months: SharedMonths, lacks: dict[str, str]) -> None:
     """Write everything that exists only in this home, except store and ciphertext; its node may keep running.
 
-    An unchanged month of the access log goes to ``months``. The archive then has an empty file with its name.
+    An unchanged month of the access log goes to ``months``. The archive then has an empty file with its name. The
+    files in ``lacks`` are left out, and damaged ones are added to it, with the reason.
     """
     trade = home.resolve(config.trade)
+    databases = {f"keys/{path.name}": path for path in home.databases}
+    databases |= {f"{TRADE}/{name}": trade / name for name in _DATABASES}
+    # The patients' file comes first, then the newest month. So no file names a seal that a later one lacks.
+    log = (path for path in sorted(home.own_log_folder.glob("*.db"), reverse=True) if OWN_LOG_FILE.match(path.name))
+    databases |= {f"keys/{LOG_PREFIX}{path.name}": path for path in log}
     with tarfile.open(fileobj=file, mode="w|") as archive:
         for name, path in _small_files(home, config):
             try:
-                content = path.read_bytes()
+                content = b"" if name in lacks else path.read_bytes()
             except FileNotFoundError:
                 continue  # It does not exist, or its record was just erased.
+            except OSError as error:
+                if error.errno != errno.EIO or name == _CONFIG:
+                    raise
+                content, lacks[name] = b"", "the disk cannot read it"
             # A file that is being erased was overwritten already.
             if any(content):
                 archive.addfile(_entry(name, len(content)), BytesIO(content))
         for folder in (home.path, trade, home.own_log_folder):
             for leftover in folder.glob(f"{_SCRATCH}*"):
                 shutil.rmtree(leftover, ignore_errors=_is_read_only(folder))
-        for path in filter(Path.exists, home.databases):
-            _add_database(archive, home.path, path.name, "keys/")
-        for name in _DATABASES:
-            if (trade / name).exists():
-                _add_database(archive, trade, name, f"{TRADE}/")
-        # The patients' file comes first, then the newest month. So no file names a seal that a later one lacks.
-        for path in sorted(home.own_log_folder.glob("*.db"), reverse=True):
-            if shared := months.keep(path, partial(_write_month, path)):
-                archive.addfile(_entry(f"keys/{shared}", 0))
-            elif OWN_LOG_FILE.match(path.name):
-                _add_database(archive, path.parent, path.name, f"keys/{LOG_PREFIX}")
+        for name, path in databases.items():
+            if name in lacks or not path.exists():
+                continue
+            try:
+                if shared := months.keep(path, partial(_write_month, path, name)):
+                    archive.addfile(_entry(f"keys/{shared}", 0))
+                else:
+                    _add_database(archive, path, name)
+            except _DamagedFileError as error:
+                lacks[name] = f"it is damaged: {error}"
 
 
-def _write_month(path: Path, file: IO[bytes]) -> None:
+def _write_month(path: Path, name: str, file: IO[bytes]) -> None:
     with tarfile.open(fileobj=file, mode="w|") as archive:
-        _add_database(archive, path.parent, path.name, f"keys/{LOG_PREFIX}")
+        _add_database(archive, path, name)
 
 
 def unpack(
@@ -212,10 +226,12 @@ def unpack(
     place_of: PathsFor,
     *,
     missing: dict[str, str] | None = None,
+    only: str = "",
 ) -> bytes:
     """Unpack the sealed part of a set, and its months; returns the settings in it, which are not written.
 
     With ``missing``, a lost or damaged month of the access log is no error: it is added there, with the reason.
+    With ``only``, no other file than that one is written.
 
     Raises:
         BackupError: it does not open, or contains something else than a home.
@@ -224,7 +240,7 @@ def unpack(
     path = backups.sealed_file(name)
     try:
         with path.open("rb") as file, opened(file, identities) as archive:
-            settings, months = _read_archive(archive, place_of)
+            settings, months = _read_archive(archive, place_of, only)
     except FileNotFoundError:
         raise BackupError("backup.not_found", f"{path} is missing") from None
     for month, target in months.items():
@@ -235,6 +251,24 @@ def unpack(
             if missing is None:
                 raise
             missing[f"{backups.months_folder.name}/{month}"] = str(error)
+    return settings
+
+
+def unpack_all(
+    backups: Backups, name: str, identities: Sequence[x25519.Identity], place_of: PathsFor, missing: dict[str, str]
+) -> bytes:
+    """Unpack a set like ``unpack``. Take each file that it lacks from an earlier set, and add it to ``missing``."""
+    settings = unpack(backups, name, identities, place_of, missing=missing)
+    place = place_of(parse_config(settings, {}))
+    for entry in filter(_is_known, backups.lacks(name)):
+        why = "it was damaged or missing when the backup was made"
+        if earlier := backups.last_with(entry, name):
+            try:
+                unpack(backups, earlier, identities, lambda _: place, only=entry)
+            except BackupError:
+                place(entry).unlink(missing_ok=True)
+        source = f"this is the one of the backup {earlier}" if place(entry).exists() else "no earlier backup has it"
+        missing[name_in_home(entry)] = f"{why}; {source}"
     return settings
 
 
@@ -258,7 +292,7 @@ def _entry_of_month(name: str) -> str:
     return MONTH_NAME.sub(r"keys/\1.db", name)
 
 
-def _read_archive(file: IO[bytes], place_of: PathsFor) -> tuple[bytes, dict[str, Path]]:
+def _read_archive(file: IO[bytes], place_of: PathsFor, only: str) -> tuple[bytes, dict[str, Path]]:
     """Write the files of an archive. Return its settings, and the sealed months that it names, with their places."""
     months = {}
     try:
@@ -275,8 +309,9 @@ def _read_archive(file: IO[bytes], place_of: PathsFor) -> tuple[bytes, dict[str,
                 if source is None:
                     raise BackupError("backup.damaged", f"it contains {entry.name!r}, which does not belong in a home")
                 if MONTH_NAME.match(month := entry.name.removeprefix("keys/")):
-                    months[month] = place(_entry_of_month(month))
-                else:
+                    if only in ("", _entry_of_month(month)):
+                        months[month] = place(_entry_of_month(month))
+                elif only in ("", entry.name):
                     _write(place(entry.name), source)
     except tarfile.TarError as error:
         raise BackupError("backup.damaged", f"it does not contain an archive: {error}") from None
@@ -322,23 +357,27 @@ def _small_files(home: Home, config: Config) -> Iterator[tuple[str, Path]]:
             yield from ((f"{folder}/{name}", path / name) for name in names if (path / name).is_file())
 
 
-def _add_database(archive: tarfile.TarFile, folder: Path, name: str, prefix: str) -> None:
+def _add_database(archive: tarfile.TarFile, database: Path, name: str) -> None:
     # A consistent copy, made beside the original, where it is equally safe. If that disk is read-only, the copy is
     # made in a private folder in TMPDIR. It must not lie among the backups, which hold nothing unsealed.
-    is_read_only = _is_read_only(folder)
+    is_read_only = _is_read_only(database.parent)
     with ExitStack() as scratch:
         try:
-            path = Path(
-                scratch.enter_context(TemporaryDirectory(prefix=_SCRATCH, dir=None if is_read_only else folder)), name
-            )
-            original = _copy_files(folder / name, path.with_name("original")) if is_read_only else folder / name
+            folder = TemporaryDirectory(prefix=_SCRATCH, dir=None if is_read_only else database.parent)
+            path = Path(scratch.enter_context(folder), database.name)
+            original = _copy_files(database, path.with_name("original")) if is_read_only else database
             with closing(sqlite3.connect(original)) as source, closing(sqlite3.connect(path)) as copy:
                 source.backup(copy)
+            damage = damage_of(path)
         except (OSError, sqlite3.Error) as error:
-            # If the home's disk is full, this must not look like a full disk of backups.
-            raise BackupError("backup.database", f"{folder / name} cannot be copied: {error}") from None
+            if not is_damage(error):
+                # If the home's disk is full, this must not look like a full disk of backups.
+                raise BackupError("backup.database", f"{database} cannot be copied: {error}") from None
+            raise _DamagedFileError(error) from None
+        if damage:
+            raise _DamagedFileError(damage)
         with path.open("rb") as content:
-            archive.addfile(_entry(prefix + name, path.stat().st_size), content)
+            archive.addfile(_entry(name, path.stat().st_size), content)
 
 
 def _is_read_only(folder: Path) -> bool:

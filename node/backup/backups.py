@@ -7,15 +7,14 @@ import errno
 import os
 import re
 import shutil
-import sqlite3
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import NamedTuple
+from typing import IO, NamedTuple
 
 from msgspec.structs import replace
 from pyrage import x25519
@@ -33,7 +32,7 @@ from node.backup.archive import (
     place_in,
     remove_unneeded_months,
     seal,
-    unpack,
+    unpack_all,
     write_archive,
 )
 from node.backup.sets import (
@@ -44,6 +43,7 @@ from node.backup.sets import (
     StoreCopy,
     digest_of,
     move_restored_log,
+    name_in_home,
 )
 from node.backup.store_copy import copy_store, damaged_store_files, remove_unneeded_store_files, restore_store
 from node.config import BucketSettings, Config, Home, parse_config
@@ -55,9 +55,11 @@ from node.vault.rows import BLOB, RECORD, shared
 from node.vault.small_files import move_restored_files
 from node.vault.store import Store
 from node.vault.store_files import StoreFiles, StorePlace, count_rows, has_row, is_unused
+from node.vault.tombstones import FILE as TOMBSTONES
 from node.vault.tombstones import TombstoneFile
 from node.vault.vault import Vault
 from storage.files import note_lost_votes
+from storage.sqlite import damage_of
 
 # --- Creating ---------------------------------------------------------------------------------------------------------
 # Only what is new since the last backup is copied.
@@ -73,7 +75,7 @@ class CreatedBackup(NamedTuple):
 
     Attributes:
         blobs, copied: how many ciphertexts belong to it, and how many of them are new.
-        damaged: lost or damaged ciphertext of this home, with the reason; the backup does not have it.
+        damaged: lost or damaged ciphertext and files of this home, with the reason; the backup does not have them.
         expired: old sets that were removed.
     """
 
@@ -142,7 +144,9 @@ def _write_set(
     name, place = now.strftime(TIME_FORMAT), StorePlace.of(home, config)
     months = SharedMonths(backups, recipients, now.timestamp())
     # Files, then rows, then ciphertext: a file may become a row, and a key has its ciphertext already.
-    digest, size_bytes = _seal_home(home, config, backups.sealed_file(name), recipients, months)
+    lacks: dict[str, str] = {}
+    write = partial(write_archive, home=home, config=config, months=months, lacks=lacks)
+    digest, size_bytes = _seal_home(backups.sealed_file(name), recipients, write)
     stored = None if is_unused(place) else copy_store(place, backups, recipients)
     blobs, copied, damaged = _copy_vault(home, config, backups, progress, stored.copy if stored else None)
     content = BackupSet(
@@ -156,8 +160,13 @@ def _write_set(
     if stored:
         content = replace(content, schema="caretrace.backup-set/2", store=stored.copy)
         copied, damaged = copied + stored.copied, damaged | stored.damaged
-    TombstoneFile(backups.folder).add_all(TombstoneFile(home.path))
+    damaged |= {name_in_home(entry): why for entry, why in lacks.items()}
+    if (home.path / TOMBSTONES).exists() and (why := damage_of(home.path / TOMBSTONES)):
+        damaged[TOMBSTONES] = f"it is damaged: {why}"
+    else:
+        TombstoneFile(backups.folder).add_all(TombstoneFile(home.path))
     months.save(name)
+    backups.save_lacks(name, lacks)
     backups.save(name, content)
     return CreatedBackup(name, size_bytes, content.ciphertexts, copied, damaged, ())
 
@@ -177,12 +186,12 @@ def _check_whose(backups: Backups, member: str, chain_id: bytes) -> None:
 
 
 def _seal_home(
-    home: Home, config: Config, path: Path, recipients: Sequence[x25519.Recipient], months: SharedMonths
+    path: Path, recipients: Sequence[x25519.Recipient], write: Callable[[IO[bytes]], None]
 ) -> tuple[str, int]:
     """Write the sealed part; returns its digest and its length."""
     try:
         with private_writer(path, replace=False) as file:
-            seal(file, recipients, partial(write_archive, home=home, config=config, months=months))
+            seal(file, recipients, write)
     except FileExistsError:
         raise BackupError("backup.busy", f"there is already a backup from this second: {path.stem}") from None
     except OSError as error:
@@ -255,16 +264,22 @@ def _remove_oldest(backups: Backups, *, may: bool) -> tuple[str, ...]:
         BackupError: only the newest is left, or none may be removed.
     """
     whole = backups.names()
-    if may and len(whole) > 1:
-        return _expire(backups, whole[1], whole[-1])
+    if may and whole and (spare := _dispensable(backups, whole[-1])):
+        return _expire(backups, min(name for name in whole if name > spare[0]), whole[-1])
     free = shutil.disk_usage(backups.folder).free >> 20
     detail = f"the disk of {backups.folder} is full: {free} MiB are free; it has {len(whole)} backups"
     raise BackupError("backup.disk_full", detail) from None
 
 
+def _dispensable(backups: Backups, newest: str) -> list[str]:
+    """Return all sets except the newest, and those with the last copy of a file that the newest lacks."""
+    needed = {newest, *(backups.last_with(entry, newest) for entry in backups.lacks(newest))}
+    return [name for name in backups.names() if name not in needed]
+
+
 def _expire(backups: Backups, oldest: str, newest: str) -> tuple[str, ...]:
     """Remove sets that are older than ``oldest``, and the ciphertext and months that no remaining set needs."""
-    expired = tuple(name for name in backups.names() if name < oldest and name != newest)
+    expired = tuple(name for name in _dispensable(backups, newest) if name < oldest)
     for name in expired:
         backups.remove(name)
     kept = {blob for name in backups.names() for blob in backups.load(name).blobs}
@@ -317,6 +332,8 @@ def verify(backups: Backups, progress: Progress) -> Findings:
         rows = content.ciphertexts - len(content.blobs)
         if digest_of(backups.sealed_file(name)) != content.sealed_sha256:
             bad[name] = "its sealed part is missing or damaged"
+    for entry, why in backups.lacks(names[-1]).items() if names else ():
+        bad[name_in_home(entry)] = f"the newest backup lacks it, because {why}"
     for count, (name, size_bytes) in enumerate(sizes.items(), 1):
         blob = bytes.fromhex(name)
         try:
@@ -340,10 +357,10 @@ def open_records(
     with TemporaryDirectory(prefix="caretrace-") as scratch:
         home = Home(Path(scratch))
         bad: dict[str, str] = {}
-        unpack(backups, name, identities, lambda _: home.path.joinpath, missing=bad)
+        unpack_all(backups, name, identities, lambda _: home.path.joinpath, bad)
         files = [load_key_file(path) for path in (home.key_file, *home.retired_key_files)]
         secrets, content, place = open_keys(files), backups.load(name), StorePlace.unpacked_in(home.path)
-        bad |= {path.name: why for path in home.path.glob("*/*.db") if (why := _damage_of(path))}
+        bad |= {path.name: why for path in home.path.glob("*/*.db") if (why := damage_of(path))}
         if content.store:
             bad |= restore_store(backups, content.store, identities, place)
         with closing(Store(place)) as store:
@@ -358,15 +375,6 @@ def open_records(
                     bad[IdKind.RECORD.id(record)] = str(error)
                 progress(count, len(records))
     return OpenedRecords(content.vault, len(records), bad)
-
-
-def _damage_of(path: Path) -> str:
-    with closing(sqlite3.connect(path)) as database:
-        try:
-            (told,) = database.execute("PRAGMA quick_check(1)").fetchone()
-        except sqlite3.DatabaseError as error:
-            return str(error)
-    return "" if told == "ok" else str(told)
 
 
 def _open(vault: Vault, data_key: DataKey) -> None:
@@ -388,12 +396,12 @@ _MARKER = "restoring"
 
 @dataclass(frozen=True, slots=True)
 class RestoredHome:
-    """A restored home: its member, how many ciphertexts it has, and which ciphertexts and months it lacks, and why."""
+    """A restored home: its member, how many ciphertexts it has, and which ciphertexts and files it lacks, and why."""
 
     member: str
     blobs: int
     missing: dict[str, str]
-    missing_months: dict[str, str]
+    missing_files: dict[str, str]
 
 
 def restore(
@@ -416,7 +424,7 @@ def restore(
         return place_in(home, config)
 
     months: dict[str, str] = {}
-    settings = unpack(backups, name, identities, place_of, missing=months)
+    settings = unpack_all(backups, name, identities, place_of, months)
     move_restored_log(home.key_file.parent, home.own_log_folder)
     move_restored_files(home.key_file.parent, *home.databases)
     # Also those that came with newer sets.
@@ -528,7 +536,7 @@ def adopt(
     unpacked.path.mkdir(mode=0o700)
     try:
         missing: dict[str, str] = {}
-        unpack(backups, name, identities, place_of, missing=missing)
+        unpack_all(backups, name, identities, place_of, missing)
         files = [load_key_file(path) for path in (unpacked.key_file, *unpacked.retired_key_files)]
         secrets = open_keys(files)
         # The old node's signing keys must not stay on this machine.

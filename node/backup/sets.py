@@ -8,6 +8,7 @@
 | ``sets/<time>.age`` | the secrets at that time, sealed: the node's keys, trade, settings |
 | ``sets/<time>.json`` | marks this set as complete, and lists its blobs, segments and pieces |
 | ``sets/<time>.months`` | lists the files of ``log/`` that this set needs, if there are any |
+| ``sets/<time>.lacks`` | lists the files of the home that were damaged or missing at that time, if there are any |
 | ``log/`` | the unchanged months of the access log, sealed, each with its checksum; sets share them |
 """
 
@@ -15,7 +16,7 @@ import fcntl
 import os
 import re
 import shutil
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from hashlib import file_digest
 from pathlib import Path
@@ -138,6 +139,31 @@ class Backups:
         """Return where the list of a set's months is. Earlier releases would refuse it in the set's description."""
         return self.folder / "sets" / f"{name}.months"
 
+    def lacks(self, name: str) -> dict[str, str]:
+        """Return the files that a set lacks, by their names in its archive, each with the reason.
+
+        Raises:
+            BackupError: the list is damaged.
+        """
+        try:
+            return msgspec.json.decode(self._lacks_file(name).read_bytes(), type=dict[str, str])
+        except FileNotFoundError:
+            return {}
+        except (msgspec.DecodeError, UnicodeDecodeError) as error:
+            raise BackupError("backup.damaged", f"{self._lacks_file(name)} is damaged: {error}") from None
+
+    def save_lacks(self, name: str, lacks: Mapping[str, str]) -> None:
+        """Note these files. Earlier releases would refuse them in the set's description."""
+        if lacks:
+            write_private(self._lacks_file(name), msgspec.json.encode(lacks), replace=True)
+
+    def last_with(self, entry: str, name: str) -> str | None:
+        """Return the newest set up to ``name`` that does not lack a file."""
+        return next((each for each in reversed(self.names()) if each <= name and entry not in self.lacks(each)), None)
+
+    def _lacks_file(self, name: str) -> Path:
+        return self.folder / "sets" / f"{name}.lacks"
+
     def blobs(self) -> list[str]:
         """Return the ids of all ciphertext in this folder."""
         folder = self.folder / "vault"
@@ -184,6 +210,7 @@ class Backups:
         self._file(name).unlink(missing_ok=True)
         self.sealed_file(name).unlink(missing_ok=True)
         self.months_file(name).unlink(missing_ok=True)
+        self._lacks_file(name).unlink(missing_ok=True)
 
     @contextmanager
     def writing(self) -> Iterator[None]:
@@ -218,6 +245,21 @@ def digest_of(path: Path) -> str:
             return file_digest(file, "sha256").hexdigest()
     except FileNotFoundError:
         return ""
+
+
+def name_in_home(entry: str) -> str:
+    """Return the usual path, in a home, of a file of an archive."""
+    name = entry.removeprefix("keys/")
+    if name.startswith(LOG_PREFIX):
+        return f"{OWN_LOG}/{name.removeprefix(LOG_PREFIX)}"
+    return name if name.endswith(".db") else entry
+
+
+def name_in_archive(name: str) -> str:
+    """Return the name that a file of a home has in an archive."""
+    if name.startswith(f"{OWN_LOG}/"):
+        return f"keys/{LOG_PREFIX}{name.removeprefix(f'{OWN_LOG}/')}"
+    return f"keys/{name}" if name.endswith(".db") and "/" not in name else name
 
 
 def move_restored_log(keys: Path, folder: Path) -> None:

@@ -17,13 +17,14 @@ from nacl.utils import random
 from pyrage import x25519
 
 from caretrace.keys.private_file import private_writer, write_private
-from node.backup.sets import BackupError, Backups, KeyPiece, Segment, StoreCopy, digest_of
+from node.backup.sets import Backups, KeyPiece, Segment, StoreCopy, digest_of
 from node.vault.errors import RowDamagedError
 from node.vault.folder import shred
 from node.vault.rows import (
     BLOB,
     FIRST_SLOT,
     KEY_BYTES,
+    NAMES_KEY,
     NO_KEY,
     RECORD,
     SCHEMA,
@@ -36,7 +37,8 @@ from node.vault.rows import (
     tag_of,
     unpack_rows,
 )
-from node.vault.store_files import StoreFiles, StorePlace, count_rows, create_database, join, store_errors
+from node.vault.store_files import StoreFiles, StorePlace, count_rows, create_database, dead_slots, join, store_errors
+from node.vault.store_repair import keep_row
 from storage.files import make_folder
 
 PIECE_BYTES = 256 << 10
@@ -69,11 +71,13 @@ def copy_store(place: StorePlace, backups: Backups, recipients: Sequence[x25519.
         with shared(place.key_file):
             with database:
                 database.execute("BEGIN")
-                dead = [slot for (slot,) in database.execute("SELECT slot FROM dead")]
+                dead = dead_slots(database, files.keys)
                 while rows.copy_segment(only_full=False):
                     pass
+                rows.find_unlisted()
                 records, blobs = count_rows(database, RECORD), count_rows(database, BLOB)
             pieces = _copy_keys(files.keys, rows.last, dead, backups, recipients, earlier)
+        rows.check_keys(pieces)
     copy = StoreCopy(id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces)
     # A set that lacks a row is not continued, so that each backup names the row until it is mended or erased.
     if not rows.damaged:
@@ -94,10 +98,12 @@ class _Rows:
         self.damaged: dict[str, str] = {}
         # Only a set that this database knows is continued. One that was restored or set back uses later slots again.
         known = {each for (each,) in files.reader.execute("SELECT id FROM backups")}
-        for segment in next((copy.segments for copy in reversed(earlier) if copy.id in known), ()):
+        self._continued = next((copy for copy in reversed(earlier) if copy.id in known), None)
+        for segment in self._continued.segments if self._continued else ():
             if not _is_there(self._folder, segment):
                 break
             self.segments.append(segment)
+        self._last_before = self.last
 
     @property
     def last(self) -> int:
@@ -118,16 +124,37 @@ class _Rows:
         self.segments.append(Segment(sha256=_keep(self._folder, data), size_bytes=len(data), last=rows[-1][0]))
         return True
 
+    def find_unlisted(self) -> None:
+        """Name the new rows that the index has, and that a damaged page of the table hides."""
+        query = """SELECT slot FROM items AS entry INDEXED BY by_tag
+            WHERE slot > ? AND NOT EXISTS (SELECT 1 FROM items WHERE slot = entry.slot)"""
+        for (slot,) in self._files.reader.execute(query, (self._last_before,)):
+            self.damaged[f"row {slot}"] = "the store's index has it, but its table does not"
+
+    def check_keys(self, pieces: Sequence[KeyPiece]) -> None:
+        """Open the rows of earlier sets whose piece of the key file has changed. The change may be damage."""
+        checked = {piece.content for piece in self._continued.keys} if self._continued else set()
+        slots, query = PIECE_BYTES // KEY_BYTES, "SELECT slot, sealed FROM items WHERE slot BETWEEN ? AND ?"
+        for number, piece in enumerate(pieces):
+            if piece.content not in checked:
+                last = min((number + 1) * slots - 1, self._last_before)
+                for row in self._files.reader.execute(query, (number * slots, last)).fetchall():
+                    self._name_of(*row)
+
     def _opens(self, slot: int, sealed: bytes) -> bool:
+        name = self._name_of(slot, sealed)
+        self.blobs += kind_of(name) == BLOB
+        return bool(name)
+
+    def _name_of(self, slot: int, sealed: bytes) -> str:
+        """Return the name of a row; empty if it does not open."""
         try:
-            name, _ = open_row(self._files.keys.key(slot), sealed)
+            return open_row(self._files.keys.key(slot), sealed)[0]
         except RowDamagedError as error:
             # Otherwise it was just erased.
             if self._files.reader.execute("SELECT 1 FROM items WHERE slot = ?", (slot,)).fetchall():
                 self.damaged[f"row {slot}"] = str(error)
-            return False
-        self.blobs += kind_of(name) == BLOB
-        return True
+            return ""
 
 
 def _copy_keys(
@@ -212,7 +239,6 @@ def restore_store(
     Everything that is not damaged is restored.
 
     Raises:
-        BackupError: the copy has two rows of one name.
         VaultFullError, VaultUnreachableError: a disk is full or failed.
     """
     bad: dict[str, str] = {}
@@ -248,11 +274,26 @@ def restore_store(
             try:
                 rows.executescript(SCHEMA.tables)
             except sqlite3.IntegrityError:
-                raise BackupError("backup.damaged", "its store has two rows of one name") from None
+                _drop_doubles(rows, keys, bad)
             if not bad:
                 _note_set(rows, copy)
             join(rows, keys)
     return bad
+
+
+def _drop_doubles(rows: sqlite3.Connection, keys: RowKeys, bad: dict[str, str]) -> None:
+    """Keep one row of each name, and build the index. A store with a damaged index may have written a name twice."""
+    doubled = "FROM items WHERE tag IN (SELECT tag FROM items GROUP BY tag HAVING count(*) > 1)"
+    with rows:
+        doubles = rows.execute(f"SELECT slot, tag, sealed {doubled}").fetchall()
+        rows.execute(f"DELETE {doubled}")
+    rows.executescript(SCHEMA.tables)
+    with rows:
+        for slot, tag, sealed in doubles:
+            name, _ = open_row(keys.key(slot), sealed)
+            keep_row(rows, slot, tag, name, sealed)
+            if name == NAMES_KEY:
+                bad[name] = "the store had two; names, numbers and objections that came after the second one are lost"
 
 
 def _living(keys: RowKeys, segment: bytes, bad: dict[str, str]) -> Iterable[tuple[int, bytes, bytes]]:

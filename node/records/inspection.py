@@ -60,6 +60,8 @@ class Inspection:
         """
         records = list(self._held.after(None))
         try:
+            if self._vault.store:
+                self._vault.store.check_database()
             damaged = self._damaged(records, progress)
             suspects = [each.record for each in damaged]
         except StoreMismatchError:

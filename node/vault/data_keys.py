@@ -25,14 +25,14 @@ from caretrace.keys.encryption import (
 )
 from caretrace.protocol.codec import UINT_MAX, DecodeError, Form, Uint, Value, encode
 from node.vault.errors import BlobNotFoundError, DataKeyDamagedError, RowDamagedError, VaultError
-from node.vault.rows import PENDING, RECORD
+from node.vault.rows import NAMES_KEY, PENDING, RECORD, tags_of
 from node.vault.store import SecretRows, Store
 
 log = logging.getLogger("caretrace.custody")
 
 _PENDING = f".{PENDING}"
 _LABEL, _COPY = "label", "copy"
-_KNOWN, _KNOWN_KEY = "known-", "names.key"
+_KNOWN = "known"
 
 
 class DataKey(Value, frozen=True):
@@ -236,8 +236,7 @@ class DataKeys:
         """
         with suppress(BlobNotFoundError):
             # Looking must not create the key of the names: it also happens on a full disk.
-            self._known_key = self._known_key or self._open(_KNOWN_KEY, b"")
-            return self._open(self._known(name), name)
+            return self._open(self._known(name), name) if self.find_names_key() else None
         return None
 
     def keep_known(self, name: bytes, content: bytes) -> None:
@@ -250,7 +249,7 @@ class DataKeys:
 
     def forget_known(self, name: bytes) -> None:
         """Overwrite and remove the value under a name. It is no error if there is none."""
-        if self.store.get(_KNOWN_KEY):  # Without this key, no value was ever stored.
+        if self.find_names_key():  # Without this key, no value was ever stored.
             self.store.erase(self._known(name))
 
     def study_secret(self, study: bytes, patient: bytes) -> bytes:
@@ -268,10 +267,26 @@ class DataKeys:
 
     def _known(self, name: bytes) -> str:
         """Return the row for a name: a keyed hash, so that a copy of the store does not reveal the patients."""
-        return f"{_KNOWN}{blake2b(name, digest_size=32, key=self._names_key()).hexdigest()}"
+        return f"{_KNOWN}-{blake2b(name, digest_size=32, key=self._names_key()).hexdigest()}"
+
+    def find_names_key(self) -> bytes:
+        """Return the key under which names are hashed; empty if no name was ever stored.
+
+        Raises:
+            DataKeyDamagedError: it is damaged or lost. A new key would make all stored names look unknown.
+        """
+        if not self._known_key:
+            # The names first: another thread may store the key and the first name at this moment.
+            has_names = any(self.store.scan(*tags_of(_KNOWN)))
+            try:
+                self._known_key = self._open(NAMES_KEY, b"")
+            except BlobNotFoundError:
+                if has_names:
+                    raise DataKeyDamagedError(f"{NAMES_KEY} is lost: run caretrace vault verify --backup") from None
+        return self._known_key
 
     def _names_key(self) -> bytes:
-        self._known_key = self._known_key or self._first(_KNOWN_KEY, random(DATA_KEY_BYTES), b"")
+        self._known_key = self.find_names_key() or self._first(NAMES_KEY, random(DATA_KEY_BYTES), b"")
         return self._known_key
 
     def _first(self, name: str, fresh: bytes, subject: bytes) -> bytes:

@@ -49,6 +49,10 @@ class StoreOutdatedError(StoreMismatchError):
     """The database is missing, or it or the key file is an old copy. A backup can mend that."""
 
 
+class DatabaseDamagedError(VaultUnreachableError):
+    """The database of the store is damaged, and was not built again yet."""
+
+
 class RowDamagedError(VaultError):
     """A row of the store does not open with its key."""
 

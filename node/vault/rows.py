@@ -44,6 +44,9 @@ INDEX = "index"
 """The kind of the index of facts, which the node can build again."""
 NAME = re.compile(r"\A(?:[a-z]{1,16}-[0-9a-f]{2,96}|[0-9a-f]{64}(?:\.pending)?|names\.key)\Z")
 """Matches the name of a row. Up to release 0.5.0, each row was a file with this name."""
+NAMES_KEY = "names.key"
+"""The row with the key under which names from other systems are hashed. It is never replaced."""
+TAG_BYTES = 18
 _NONCE_BYTES = 12
 
 
@@ -119,6 +122,7 @@ FIRST_SLOT = 2
 """Slot 0 has the key of the tags, and slot 1 the number of the database's last commit."""
 KEYS_AT_ONCE = 4096
 _SLOTS_MAX = 1 << 48
+_COMMITS_BYTES = 6
 _LOCK_EVERY_S = 0.05
 
 
@@ -151,7 +155,7 @@ class RowKeys:
     @property
     def commits(self) -> int:
         """The number of a commit that the database has on its disk. A database with a lower one is an old copy."""
-        return int.from_bytes(self.key(1), "big")
+        return int.from_bytes(self.key(1)[-_COMMITS_BYTES:], "big")
 
     @property
     def is_unused(self) -> bool:
@@ -164,7 +168,7 @@ class RowKeys:
 
     def key(self, slot: int) -> bytes:
         """Return the key in a slot; ``NO_KEY`` if it was overwritten, or the file has no such slot."""
-        key = os.pread(self.descriptor, KEY_BYTES, slot * KEY_BYTES) if slot < _SLOTS_MAX else b""
+        key = os.pread(self.descriptor, KEY_BYTES, slot * KEY_BYTES) if 0 <= slot < _SLOTS_MAX else b""
         return key if len(key) == KEY_BYTES else NO_KEY
 
     def take_slot(self) -> int:

@@ -1,7 +1,8 @@
 """The custody store: named rows that can be erased for good. One process writes, with any number of threads.
 
 Rows never change: a new value is a new row with a new key. The store is created by its first write. Where a row is
-missing, the store reads the file that an earlier release may have left (``migration``).
+missing, the store reads the file that an earlier release may have left (``migration``). A call that meets a
+damaged database builds it again (``store_repair``), and continues.
 
 All calls block on a disk. Each may raise ``DiskMissingError`` or ``VaultUnreachableError``, and a write may raise
 ``VaultFullError``.
@@ -11,14 +12,16 @@ import logging
 import os
 import re
 import sqlite3
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from threading import Lock, RLock, local
+from typing import TypeVar
 
 from node.vault.errors import (
+    DatabaseDamagedError,
     RowDamagedError,
     StoreMismatchError,
     StoreOutdatedError,
@@ -26,18 +29,22 @@ from node.vault.errors import (
     VaultUnreachableError,
 )
 from node.vault.folder import shred
-from node.vault.rows import BLOB, NAME, NO_KEY, RowKeys, exclusive, kind_of, open_row, seal_row, tag_of, tags_of
+from node.vault.rows import BLOB, NAME, RowKeys, exclusive, kind_of, open_row, seal_row, tag_of, tags_of
 from node.vault.store_files import (
+    REPAIR,
     StoreFiles,
     StorePlace,
     accept_loss,
-    has_row,
+    dead_slots,
     is_unused,
     read_note,
     store_errors,
     write_note,
 )
-from storage.sqlite import DAMAGED
+from node.vault.store_repair import check_index_at, rebuild
+from storage.sqlite import damage_of, empty_log
+
+T = TypeVar("T")
 
 log = logging.getLogger("caretrace.custody")
 
@@ -74,6 +81,7 @@ class Store:
 
     Attributes:
         has_files: whether the folder of the key file may still have files of an earlier release.
+        writes: counts the changes since the start.
     """
 
     def __init__(self, place: StorePlace) -> None:
@@ -85,6 +93,9 @@ class Store:
         self._writing, self._reading = RLock(), Lock()
         self._thread = _Thread()
         self._is_closed = False
+        self.writes = 0
+        self._repairs = 0
+        self._unrepaired = ""
 
     # --- Reading ------------------------------------------------------------------------------------------------------
 
@@ -115,37 +126,59 @@ class Store:
         self, after: bytes = b"", end: bytes = b"\xff" * 20, *, strict: bool = False
     ) -> Iterator[tuple[str, bytes]]:
         """Yield the rows between two tags. Damaged ones are logged and left out, unless ``strict``."""
-        query = "SELECT tag, slot, sealed FROM items WHERE tag > ? AND tag < ? ORDER BY tag LIMIT ?"
-        while True:
-            with store_errors(), self._for_reading() as files:
-                some = files.reader.execute(query, (after, end, ROWS_AT_ONCE)).fetchall() if files else []
-                keys = [files.keys.key(slot) for _, slot, _ in some] if files else []
-            if not some:
-                return
-            for (after, slot, sealed), key in zip(some, keys, strict=True):
+        for slot, _, row in self.scan(after, end):
+            if row:
+                yield row
+            elif strict:
+                raise RowDamagedError(f"row {slot} of the store or its key is damaged")
+            else:
+                log.error("row %d of the store is damaged; see caretrace vault verify --backup", slot)
+
+    def scan(
+        self, after: bytes = b"", end: bytes = b"\xff" * 20
+    ) -> Iterator[tuple[int, bytes, tuple[str, bytes] | None]]:
+        """Yield slot, tag, and name with content of the rows between two tags. A damaged row has None for the last."""
+        while some := self._repairing(self._rows_after, after, end):
+            for after, slot, key, sealed in some:
                 try:
-                    with store_errors():
-                        row = open_row(key, sealed) if key != NO_KEY else self._tagged(after)
+                    yield slot, after, open_row(key, sealed)
                 except RowDamagedError:
-                    if strict:
-                        raise
-                    log.error("row %d of the store is damaged; see caretrace vault verify --backup", slot)
-                else:
-                    yield from [row] if row else ()
+                    # Read it again: it may have been replaced or erased meanwhile.
+                    try:
+                        if row := self._repairing(self._tagged, after):
+                            yield slot, after, row
+                    except RowDamagedError:
+                        yield slot, after, None
+
+    def _rows_after(self, after: bytes, end: bytes) -> list[tuple[bytes, int, bytes, bytes]]:
+        query = """SELECT tag, slot, sealed, (SELECT tag FROM items WHERE slot = entry.slot)
+            FROM items AS entry WHERE tag > ? AND tag < ? ORDER BY tag LIMIT ?"""
+        with self._for_reading() as files:
+            if not files:
+                return []
+            self._check_absence(files, after)
+            some = files.reader.execute(query, (after, end, ROWS_AT_ONCE)).fetchall()
+            if not all(isinstance(tag, bytes) and after < tag == own for tag, _, _, own in some):
+                raise DatabaseDamagedError("the index of the store differs from its rows")
+            return [(tag, slot, files.keys.key(slot), sealed) for tag, slot, sealed, _ in some]
 
     def note(self, name: str) -> int | None:
         """Return a number that belongs to this database alone: a restored or repaired one does not have it."""
-        with store_errors(), self._for_reading() as files:
-            return read_note(files.reader, f"own {name}") if files else None
+
+        def read() -> int | None:
+            with self._for_reading() as files:
+                return read_note(files.reader, f"own {name}") if files else None
+
+        return self._repairing(read)
 
     def check(self) -> None:
         """Check that the store can be read."""
         self.note("")
+        if self._unrepaired:
+            raise DatabaseDamagedError(self._unrepaired)
 
     def _row(self, name: str) -> bytes | None:
-        row = self._tagged(name)
-        if row and row[0] != name:
-            raise RowDamagedError("the index of the store is damaged")
+        row = self._repairing(self._tagged, name)
         return row[1] if row else None
 
     def _tagged(self, wanted: str | bytes) -> tuple[str, bytes] | None:
@@ -154,23 +187,29 @@ class Store:
         with self._for_reading() as files:
             while files:
                 tag = tag_of(files.keys.index_key, wanted) if isinstance(wanted, str) else wanted
-                try:
-                    found = files.reader.execute("SELECT slot, sealed FROM items WHERE tag = ?", (tag,)).fetchall()
-                except sqlite3.DatabaseError as error:
-                    if error.sqlite_errorcode & 0xFF in DAMAGED:
-                        raise RowDamagedError("a page of the store is damaged") from None
-                    raise
+                found = files.reader.execute("SELECT slot, sealed FROM items WHERE tag = ?", (tag,)).fetchall()
                 if not found:
+                    self._check_absence(files, tag)
                     break
-                ((slot, sealed),) = found
+                slot, sealed = found[0]
                 try:
-                    return open_row(files.keys.key(slot), sealed)
+                    row = open_row(files.keys.key(slot), sealed)
                 except RowDamagedError:
                     # It may have been replaced, and its key overwritten, between the two reads.
                     if slot == failed:
+                        check_index_at(files.reader, tag)
                         raise
                     failed = slot
+                    continue
+                if isinstance(wanted, str) and row[0] != wanted:
+                    raise DatabaseDamagedError("the index of the store leads to another row")
+                return row
         return None
+
+    def _check_absence(self, files: StoreFiles, tag: bytes) -> None:
+        if self._unrepaired:
+            raise DatabaseDamagedError(self._unrepaired)
+        check_index_at(files.reader, tag)
 
     # --- Writing ------------------------------------------------------------------------------------------------------
 
@@ -180,7 +219,10 @@ class Store:
         if group := self._thread.group:
             group.changes |= changes
             return
-        with store_errors(), self._for_writing() as (database, keys):
+        self._repairing(self._change, changes)
+
+    def _change(self, changes: Mapping[str, bytes | None]) -> None:
+        with self._for_writing() as (database, keys):
             if self.has_files:
                 # A file becomes a row first, so that no crash loses it or brings it back.
                 self.move_files([name for name in changes if self._may_be_file(name)])
@@ -212,18 +254,20 @@ class Store:
 
     def purge(self) -> None:
         """Overwrite the keys of all removed and replaced rows. This waits while a backup copies the keys."""
-        with store_errors():
-            with self._for_reading() as files:
-                if not files or not files.reader.execute("SELECT 1 FROM dead LIMIT 1").fetchall():
-                    return
-            busy = "a backup is copying the keys of the store"
-            with exclusive(self.place.key_file, BACKUP_WAIT_S, busy), self._for_writing() as (database, keys):
-                # First a sync: otherwise a power failure could bring back a row without its key.
-                _commit(database, keys, {}, sync=True)
-                keys.overwrite(slot for (slot,) in database.execute("SELECT slot FROM dead").fetchall())
-                with _transaction(database, sync=False):
-                    database.execute("DELETE FROM dead")
-                    write_note(database, "overwritten", keys.commits)
+        self._repairing(self._purge)
+
+    def _purge(self) -> None:
+        with self._for_reading() as files:
+            if not files or not files.reader.execute("SELECT 1 FROM dead LIMIT 1").fetchall():
+                return
+        busy = "a backup is copying the keys of the store"
+        with exclusive(self.place.key_file, BACKUP_WAIT_S, busy), self._for_writing() as (database, keys):
+            # First a sync: otherwise a power failure could bring back a row without its key.
+            _commit(database, keys, {}, sync=True)
+            keys.overwrite(dead_slots(database, keys))
+            with _transaction(database, sync=False):
+                database.execute("DELETE FROM dead")
+                write_note(database, "overwritten", keys.commits)
 
     def keep_note(self, name: str, value: int | None) -> None:
         """Write or remove a number for ``note``. A power failure may bring back the one before."""
@@ -252,7 +296,10 @@ class Store:
 
     def add(self, contents: Mapping[str, bytes]) -> None:
         """Write those rows that do not exist yet, durably."""
-        with store_errors(), self._for_writing() as (database, keys):
+        self._repairing(self._add, contents)
+
+    def _add(self, contents: Mapping[str, bytes]) -> None:
+        with self._for_writing() as (database, keys):
             _commit(database, keys, _absent(database, keys, contents), sync=True)
 
     def _may_be_file(self, name: str) -> bool:
@@ -268,6 +315,59 @@ class Store:
 
     # --- Repair -------------------------------------------------------------------------------------------------------
 
+    def checkpoint(self) -> bool:
+        """Move the write-ahead log into the database, and empty it. Return False if a reader still needs the log.
+
+        One damaged frame of the log loses all later frames.
+        """
+        with store_errors(), self._writing:
+            if not self._files or not (database := self._files.writer) or not self._files.are_in_place():
+                return True
+            return empty_log(database)
+
+    def check_database(self) -> None:
+        """Read the whole database, compare its index with its rows, and build it again if it is damaged.
+
+        Raises:
+            DatabaseDamagedError: it is damaged, and cannot be built again now.
+        """
+        with suppress(DatabaseDamagedError):
+            self.note("")
+        repairs = self._repairs
+        with store_errors():
+            damage = damage_of(self.place.database) if self._files and self._files.writer else ""
+        if damage := damage or self._unrepaired:
+            self._repair(damage, repairs)
+
+    def _repairing(self, call: Callable[..., T], *arguments: object) -> T:
+        """Call a function. If it finds the database damaged, build that again, and repeat the call."""
+        repairs = self._repairs
+        try:
+            with store_errors():
+                return call(*arguments)
+        except DatabaseDamagedError as error:
+            # After a failure, only ``check_database`` tries again, because each attempt reads the whole database.
+            if self._unrepaired:
+                raise DatabaseDamagedError(self._unrepaired) from None
+            self._repair(str(error), repairs)
+        with store_errors():
+            return call(*arguments)
+
+    def _repair(self, damage: str, repairs_before: int) -> None:
+        with self._writing:
+            if self._repairs != repairs_before or self._is_closed:
+                return
+            log.error("%s is damaged, and the node builds it again; check the disk: %s", self.place.database, damage)
+            try:
+                with store_errors():
+                    rebuild(self.place)
+            except (VaultFullError, VaultUnreachableError) as error:
+                advice = "free twice its size on that disk" if isinstance(error, VaultFullError) else REPAIR
+                self._unrepaired = f"{self.place.database} is damaged, and cannot be built again ({error}); {advice}"
+                raise DatabaseDamagedError(self._unrepaired) from None
+            self._close_files()
+            self._repairs, self._unrepaired = self._repairs + 1, ""
+
     def mend(self, copies: Iterable[tuple[int, bytes]]) -> int:
         """Put back lost and damaged rows from encrypted copies with their slots. Return how many.
 
@@ -277,7 +377,7 @@ class Store:
         rest, count = iter(copies), 0
         with store_errors():
             try:
-                self.check()
+                self.check_database()
             except StoreOutdatedError:
                 rest = self._accept_loss(rest)
             self.purge()
@@ -309,7 +409,7 @@ class Store:
             self.check()
             return copies
         with self._writing:
-            self._files = accept_loss(self.place)
+            self._files, self._unrepaired = accept_loss(self.place), ""
         return chain([first], copies)
 
     # --- Opening and closing ------------------------------------------------------------------------------------------
@@ -338,7 +438,10 @@ class Store:
             self.place.require_mounted()
             files = self._open(to_write=True)
             assert files is not None and files.writer is not None  # noqa: PT018
-            yield files.writer, files.keys
+            try:
+                yield files.writer, files.keys
+            finally:
+                self.writes += 1
 
     def _open(self, *, to_write: bool) -> StoreFiles | None:
         place = self.place
@@ -355,7 +458,7 @@ class Store:
             try:
                 with store_errors():
                     self._files = StoreFiles(place, writable=True)
-            except StoreMismatchError:
+            except (StoreMismatchError, DatabaseDamagedError):
                 raise
             except (VaultFullError, VaultUnreachableError):
                 if to_write:
@@ -398,7 +501,7 @@ def _commit(
             slot = keys.take_slot()
             rows.append((slot, tag, seal_row(keys.key(slot), name, content)))
     with _transaction(database, sync=sync):
-        old = [row for tag in tags for row in database.execute("SELECT slot FROM items WHERE tag = ?", (tag,))]
+        old = [row for tag in tags for row in _find(database, tag)]
         if changes and not rows and not old:
             return
         if old := [*old, *zip(dead)]:
@@ -416,8 +519,14 @@ def _commit(
             log.warning("the key file does not have the number of the last commit: %s", error.strerror)
 
 
+def _find(database: sqlite3.Connection, tag: bytes) -> list[tuple[int]]:
+    """Return the slot of a tag, if it has one. A damaged index must neither hide a row, nor name another one."""
+    check_index_at(database, tag)
+    return database.execute("SELECT slot FROM items WHERE tag = ?", (tag,)).fetchall()
+
+
 def _absent(database: sqlite3.Connection, keys: RowKeys, contents: Mapping[str, bytes]) -> dict[str, bytes]:
-    return {name: content for name, content in contents.items() if not has_row(database, keys, name)}
+    return {name: content for name, content in contents.items() if not _find(database, tag_of(keys.index_key, name))}
 
 
 def _opened(keys: RowKeys, copies: Iterable[tuple[int, bytes]]) -> Iterator[tuple[int, tuple[str, bytes]]]:

@@ -3,22 +3,30 @@
 import os
 import sqlite3
 from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
 
 from caretrace.keys.private_file import write_private
 from node.config import Config, Home
-from node.vault.errors import StoreMismatchError, StoreOutdatedError, VaultFullError, VaultUnreachableError
+from node.vault.errors import (
+    DatabaseDamagedError,
+    RowDamagedError,
+    StoreMismatchError,
+    StoreOutdatedError,
+    VaultFullError,
+    VaultUnreachableError,
+)
 from node.vault.folder import disk_errors_named, shred
 from node.vault.mounts import MARKER, MARKER_TEXT, ROW_KEYS, UNPACKED_KEYS, Mount, mounts_of
-from node.vault.rows import DATABASE, NO_KEY, SCHEMA, RowKeys, key_file_head, tag_of, tags_of
+from node.vault.rows import DATABASE, FIRST_SLOT, NO_KEY, SCHEMA, RowKeys, key_file_head, open_row, tag_of, tags_of
 from storage.files import make_folder, sync_folder
+from storage.sqlite import is_damage
 
 STORE = "store"
 """The usual name of the database's folder."""
-_REPAIR = "see docs/operating/repair.md, A store that does not match"
+REPAIR = "see docs/operating/repair.md, A store that does not match"
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +100,8 @@ def store_errors() -> Iterator[None]:
     except sqlite3.Error as error:
         if getattr(error, "sqlite_errorcode", None) == sqlite3.SQLITE_FULL:
             raise VaultFullError("the disk of the store is full") from None
+        if is_damage(error):
+            raise DatabaseDamagedError(f"the database of the store is damaged: {error}") from None
         raise VaultUnreachableError(f"the store cannot be used: {error}") from None
 
 
@@ -109,6 +119,12 @@ def write_note(database: sqlite3.Connection, name: str, value: int | str) -> Non
 def has_row(database: sqlite3.Connection, keys: RowKeys, name: str) -> bool:
     """Tell whether a row exists, without opening it."""
     return bool(database.execute("SELECT 1 FROM items WHERE tag = ?", (tag_of(keys.index_key, name),)).fetchall())
+
+
+def dead_slots(database: sqlite3.Connection, keys: RowKeys) -> list[int]:
+    """Return the slots whose keys must be overwritten. A damaged number must not destroy the key of another row."""
+    query = "SELECT slot FROM dead WHERE slot >= ? AND slot < ? AND slot NOT IN (SELECT slot FROM items)"
+    return [slot for (slot,) in database.execute(query, (FIRST_SLOT, keys.slots))]
 
 
 def count_rows(database: sqlite3.Connection, kind: str) -> int:
@@ -147,12 +163,13 @@ class StoreFiles:
 
         Raises:
             StoreMismatchError: they do not belong together. Nothing was changed.
+            DatabaseDamagedError: they belong together, but the key of the tags has changed.
         """
         self._place = place
         self._paths = str(place.key_file), str(place.database)  # Each read looks at them.
         if not place.key_file.exists():
             if place.database.exists() or not writable:
-                raise StoreMismatchError(f"the key file {place.key_file} is missing; {_REPAIR}")
+                raise StoreMismatchError(f"the key file {place.key_file} is missing; {REPAIR}")
             make_folder(place.keys)
             # By a rename, not a link: a crash must not leave a second name, which would be shredded as a leftover.
             write_private(place.key_file, key_file_head(), replace=True)
@@ -160,7 +177,7 @@ class StoreFiles:
             self.keys = keys = opened.enter_context(closing(RowKeys(place.key_file, writable=writable)))
             may_be_new = writable and keys.is_unused
             if not place.database.exists() and not may_be_new:
-                raise StoreOutdatedError(f"the database {place.database} is missing; {_REPAIR}")
+                raise StoreOutdatedError(f"the database {place.database} is missing; {REPAIR}")
             self.writer = opened.enter_context(closing(create_database(place.database))) if writable else None
             if self.writer and may_be_new and read_note(self.writer, "identity") in (None, keys.identity):
                 join(self.writer, keys)
@@ -186,14 +203,25 @@ class StoreFiles:
         place, commits = self._place, self.keys.commits
         identity = read_note(self.reader, "identity")
         if identity is None:
-            raise StoreOutdatedError(f"the database {place.database} is empty; {_REPAIR}")
-        if identity != self.keys.identity:
-            raise StoreMismatchError(f"{place.database} belongs to another key file than {place.key_file}; {_REPAIR}")
-        if read_note(self.reader, "commits") < commits:
-            raise StoreOutdatedError(f"{place.database} is older than its key file; {_REPAIR}")
+            raise StoreOutdatedError(f"the database {place.database} is empty; {REPAIR}")
+        if identity != self.keys.identity and not self._opens_newest_row():
+            raise StoreMismatchError(f"{place.database} belongs to another key file than {place.key_file}; {REPAIR}")
+        own_commits, overwritten = (read_note(self.reader, name) for name in ("commits", "overwritten"))
+        if not isinstance(own_commits, int) or not isinstance(overwritten, int):
+            raise DatabaseDamagedError("the notes of the store are damaged")
+        if own_commits < commits:
+            raise StoreOutdatedError(f"{place.database} is older than its key file; {REPAIR}")
         (last,) = self.reader.execute("SELECT max(slot) FROM items").fetchone()
-        if (last or 0) >= self.keys.slots or read_note(self.reader, "overwritten") > self.keys.commits:
-            raise StoreOutdatedError(f"{place.key_file} is older than its database; {_REPAIR}")
+        if (last or 0) >= self.keys.slots or overwritten > self.keys.commits:
+            raise StoreOutdatedError(f"{place.key_file} is older than its database; {REPAIR}")
+        if identity != self.keys.identity:
+            raise DatabaseDamagedError(f"the key of the tags in {place.key_file} has changed")
+
+    def _opens_newest_row(self) -> bool:
+        for slot, sealed in self.reader.execute("SELECT slot, sealed FROM items ORDER BY slot DESC LIMIT 1").fetchall():
+            with suppress(RowDamagedError):
+                return bool(open_row(self.keys.key(slot), sealed))
+        return False
 
     def are_in_place(self) -> bool:
         """Tell whether the paths still lead to the open files. A deleted file would go on working, until a restart."""

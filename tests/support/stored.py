@@ -5,10 +5,12 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
 
-from node.vault.rows import BLOB, KEY_BYTES, kind_of, tag_of
+from node.vault.rows import BLOB, KEY_BYTES, SCHEMA, kind_of, tag_of
 from node.vault.store import Store
 from node.vault.store_files import StoreFiles, StorePlace, is_unused
 from node.vault.vault import CHECKSUM_BYTES, PIECE_BYTES, STORED_PIECE_BYTES, Vault, _checksum, row_of
+
+PAGE_BYTES = SCHEMA.page_bytes
 
 
 def store_in(home: Path) -> Store:
@@ -86,3 +88,25 @@ def change_blob(vault: Vault, blob: bytes, position: int, *, forges: bool = Fals
 def files_with(folder: Path, secret: bytes) -> list[Path]:
     """The files below a folder that contain these bytes."""
     return [path for path in folder.rglob("*") if path.is_file() and secret in path.read_bytes()]
+
+
+def flip(path: Path, place: int, bits: int = 1) -> None:
+    with path.open("r+b") as file:
+        file.seek(place)
+        byte = file.read(1)[0]
+        file.seek(place)
+        file.write(bytes([byte ^ bits]))
+
+
+def pages_of(place: StorePlace, part: str) -> list[int]:
+    """The pages of a table or an index of a closed store, counted from 0."""
+    with closing(sqlite3.connect(place.database)) as database:
+        return [page - 1 for (page,) in database.execute("SELECT pageno FROM dbstat WHERE name = ?", (part,))]
+
+
+def flip_in_index(place: StorePlace, name: str, byte: int = 17) -> None:
+    """Change a bit of a row's entry in the index of a closed store. The slot follows the 18 bytes of the tag."""
+    tag, data = tag_of(place.key_file.read_bytes()[:KEY_BYTES], name), place.database.read_bytes()
+    for page in pages_of(place, "by_tag"):
+        if (found := data.find(tag, page * PAGE_BYTES, (page + 1) * PAGE_BYTES)) >= 0:
+            flip(place.database, found + byte)

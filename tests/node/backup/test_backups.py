@@ -281,18 +281,6 @@ def test_a_home_that_lost_its_keys_makes_no_backup_that_outlives_those_that_have
     assert north.backups.names() == [made.name]
 
 
-def test_a_database_that_cannot_be_copied_is_named_and_no_backup_passes_for_whole(north: Hospital) -> None:
-    made = north.back_up()
-    events = north.home.path / "trade" / "events.db"
-    events.write_bytes(b"no database" * 400)
-
-    with pytest.raises(BackupError, match=r"events\.db cannot be copied") as refused:
-        north.back_up(day=1)
-
-    assert refused.value.code == "backup.database"
-    assert north.backups.names() == [made.name]
-
-
 def test_backups_of_another_home_are_left_alone(north: Hospital, tmp_path: Path) -> None:
     made = north.back_up()
     content = north.home.config_file.read_text()

@@ -84,7 +84,7 @@ def test_unchanged_months_are_not_read_again_and_outlive_their_first_backup(
 ) -> None:
     first, months = north.back_up(), sealed_months(north)
     copied, real = list[str](), archive._add_database
-    monkeypatch.setattr(archive, "_add_database", lambda *given: (copied.append(given[2]), real(*given)))
+    monkeypatch.setattr(archive, "_add_database", lambda *given: (copied.append(given[1].name), real(*given)))
     with log_of(north.home) as log:
         # A running node opens old months to read them.
         assert len(log.page("pia").waiting) == 3
@@ -157,7 +157,7 @@ def test_a_damaged_month_is_named_and_copied_again_and_the_rest_is_restored(
 
     restored = north.restore(made.name, Home(tmp_path / "other"))
 
-    assert [*north.bad()] == [*north.not_opening()] == [*restored.missing_months] == names
+    assert [*north.bad()] == [*north.not_opening()] == [*restored.missing_files] == names
     assert (restored.blobs, list((tmp_path / "other").rglob("*2026-09*"))) == (2, [])
     with pytest.raises(BackupError):
         archive.unpack(north.backups, made.name, [north.identity], lambda _: (tmp_path / "strict").joinpath)

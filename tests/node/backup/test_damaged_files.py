@@ -1,0 +1,108 @@
+"""A backup that is reported as made can be restored, and one damaged file does not stop the backup of the others."""
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from node.config import Home
+from node.vault.rows import KEY_BYTES, NAMES_KEY, seal_row
+from tests.support.backed_up import Hospital
+from tests.support.stored import PAGE_BYTES, flip, flip_in_index, pages_of, slot_of, store_in
+
+
+@pytest.fixture
+def north(tmp_path: Path) -> Iterator[Hospital]:
+    hospital = Hospital(tmp_path)
+    yield hospital
+    hospital.book.close()
+    hospital.store.close()
+
+
+def create_database(path: Path) -> None:
+    path.parent.mkdir(exist_ok=True)
+    with closing(sqlite3.connect(path)) as file, file:
+        file.execute("CREATE TABLE things (name TEXT UNIQUE)")
+        file.executemany("INSERT INTO things VALUES (?)", [(f"thing {number}",) for number in range(500)])
+
+
+def cut(path: Path) -> None:
+    path.write_bytes(path.read_bytes()[: path.stat().st_size // 2])
+
+
+def change(path: Path) -> None:
+    flip(path, path.read_bytes().index(b"thing 499"))
+
+
+@pytest.mark.parametrize("damage", [cut, change])
+@pytest.mark.parametrize("name", ["key_boxes.db", "own_log/people.db", "own_log/2026-01.db", "trade/events.db"])
+def test_a_damaged_database_is_named_and_comes_back_from_the_last_backup_that_has_it(
+    north: Hospital, tmp_path: Path, name: str, damage
+) -> None:
+    create_database(north.home.path / name)
+    first = north.back_up()
+    damage(north.home.path / name)
+    north.add(b"\x03" * 32, b"a later record")
+
+    made = [north.back_up(day) for day in (1, 99)][-1]
+    restored = north.restore(made.name, Home(tmp_path / "other"))
+
+    assert (list(made.damaged), list(north.bad()), north.backups.names()) == ([name], [name], [first.name, made.name])
+    assert (restored.blobs, restored.missing) == (3, {})
+    assert first.name in restored.missing_files[name]
+    with closing(sqlite3.connect(tmp_path / "other" / name)) as file:
+        assert file.execute("SELECT count(*) FROM things WHERE name LIKE 'thing 49_'").fetchone()[0] == 10
+
+
+def test_damaged_tombstones_do_not_stop_a_backup(north: Hospital) -> None:
+    (north.home.path / "tombstones.db").write_bytes(b"no database" * 400)
+
+    assert list(north.back_up().damaged) == ["tombstones.db"]
+
+
+def test_a_backup_of_a_store_with_a_damaged_index_has_every_row(north: Hospital, tmp_path: Path) -> None:
+    north.data_keys(north.home).keep_known(b"Ekdahl", b"5001")
+    north.store.close()
+    flip_in_index(north.store.place, NAMES_KEY)
+
+    made = north.back_up()
+
+    assert (made.damaged, north.restore(made.name, other := Home(tmp_path / "other")).missing) == ({}, {})
+    assert north.data_keys(other).find_known(b"Ekdahl") == b"5001"
+
+
+def test_a_backup_with_two_rows_of_one_name_is_restored(north: Hospital, tmp_path: Path) -> None:
+    north.store.change({NAMES_KEY: b"first", "test-01": b"older", "test-02": b"", "test-03": b""})
+    place = north.store.place
+    # As release 0.6.0 wrote them beside the rows that its index had lost.
+    with closing(sqlite3.connect(place.database)) as database, database:
+        for spare, name, content in (("test-02", NAMES_KEY, b"second"), ("test-03", "test-01", b"newer")):
+            slot = slot_of(place, spare)
+            sealed = seal_row(place.key_file.read_bytes()[slot * KEY_BYTES :][:KEY_BYTES], name, content)
+            database.execute("UPDATE items SET sealed = ? WHERE slot = ?", (sealed, slot))
+
+    restored = north.restore(north.back_up().name, Home(tmp_path / "other"))
+
+    with closing(store_in(tmp_path / "other")) as store:
+        assert (store.get(NAMES_KEY), store.get("test-01"), list(restored.missing)) == (b"first", b"newer", [NAMES_KEY])
+
+
+def test_every_backup_names_a_row_whose_key_was_damaged_after_its_first_backup(north: Hospital) -> None:
+    north.store.change({"test-01": b"an objection"})
+    north.back_up()
+    slot = slot_of(north.store.place, "test-01")
+    flip(north.store.place.key_file, slot * KEY_BYTES)
+
+    assert [list(north.back_up(day).damaged) for day in (1, 2)] == [[f"row {slot}"]] * 2
+
+
+def test_a_backup_names_a_new_row_that_its_page_does_not_list(north: Hospital) -> None:
+    north.store.change({"test-01": b"an objection"})
+    north.store.close()
+    place = north.store.place
+    slot, (page,) = slot_of(place, "test-01"), pages_of(place, "items")
+    flip(place.database, page * PAGE_BYTES + 4)  # The number of rows, which is 3.
+
+    assert list(north.back_up().damaged) == [f"row {slot}"]
