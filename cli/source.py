@@ -165,18 +165,21 @@ def problems(session: Session, limit: int) -> Answer:
 @source.command(
     "pull",
     example="caretrace source pull 4711 --node north\n"
-    "caretrace source pull 4711 --answer Condition/17=new --node north",
+    "caretrace source pull 4711 --answer Condition/17=new --node north\n"
+    "caretrace source pull 4711 --other-person 4800 --node north",
 )
 @click.argument("patient", metavar="NUMBER")
 @click.option("--answer", "answers", metavar="ENTRY=RECORD", multiple=True, help="Answer a question: r-… or new.")
+@click.option("--other-person", metavar="NUMBER", help="Remove a wrongly merged patient and their records.")
 @reading
-def pull(session: Session, patient: str, answers: tuple[str, ...]) -> Answer:
+def pull(session: Session, patient: str, answers: tuple[str, ...], other_person: str | None) -> Answer:
     """Compare one patient's file with the EHR now, and wait for the result. Exits with 1 if something is missing.
 
     NUMBER is the hospital's number of the patient, or their DID.
     """
     stated = dict(_parse_answer(session, each) for each in answers)
-    found = session.node.post("/v1/source/files", {"patient": patient, "answers": stated}, SourceFile)
+    body = {"patient": patient, "answers": stated} | ({} if other_person is None else {"other_person": other_person})
+    found = session.node.post("/v1/source/files", body, SourceFile)
     with Progress("left to search:", "types") as progress:
         while found.left and not found.failure:
             progress.tell(len(found.left))
