@@ -52,7 +52,7 @@ from cli.command import Answer, Noun, Verb, read_input
 from cli.consent_text import CONSENT_COLUMNS, consent_row, provision_tree
 from cli.layout import facts, short, table, to_the_second
 from cli.lookup import actor, people_in, with_names, with_others_in_force
-from cli.options import FILE, any_case, concerned, reading, restricting, signing, writing
+from cli.options import FILE, OnePerson, any_case, concerned, reading, restricting, signing, writing
 from cli.outbox import calls_table
 from cli.provisions import limits, wanted
 from cli.sealed_research import decide_check
@@ -222,7 +222,9 @@ def show(session: Session, consent_id: str, form: str) -> Answer:
 @click.option("--record", metavar="RECORD", required=True, help="The record.")
 @click.option("--purpose", "code", metavar="CODE", help="What for, such as TREAT.")
 @click.option("--study", "study_id", metavar="STUDY", help="For this study, as its researcher.")
-@click.option("--as", "--patient", "who", metavar="NAME", help="Who asks; only the patient sees the reason.")
+@click.option(
+    "--as", "--patient", "who", cls=OnePerson, metavar="NAME", help="Who asks; only the patient sees the reason."
+)
 @signing
 def check(
     session: Session, requester: str, record: str, code: str | None, study_id: str | None, who: str | None

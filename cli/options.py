@@ -1,7 +1,7 @@
 """Options that many commands share. They give a command its session with a node, or its wallet."""
 
 import os
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from functools import wraps
 from math import isnan
@@ -50,6 +50,27 @@ class AtNode(NamedTuple):
 def any_case(text: str) -> str:
     """Return an id or a hospital's name as the ledger has it. People also type capitals."""
     return text.strip().lower()
+
+
+class OnePerson(click.Option):
+    """An option with the names ``--patient`` and ``--as``. It refuses two people, of whom click would take the last."""
+
+    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:  # noqa: ARG002 - as in click
+        """Collect the values of both names."""
+        parser.add_option(obj=self, opts=self.opts, dest=self.name, action="append")
+
+    def consume_value(self, ctx: click.Context, opts: Mapping[str, Any]) -> Any:
+        """Return the one value.
+
+        Raises:
+            UsageError: there are several.
+        """
+        name = self.name or ""
+        if not isinstance(values := opts.get(name), list):
+            return super().consume_value(ctx, opts)
+        if len({*values}) > 1:
+            raise click.UsageError("--patient and --as name the same person in this command; give only --patient", ctx)
+        return super().consume_value(ctx, {**opts, name: values[0]})
 
 
 class Seconds(click.FloatRange):

@@ -15,7 +15,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.treatment import TREATMENT_DAYS_MAX, Reason
 from cli.command import Answer, Noun
 from cli.layout import facts, table
-from cli.options import any_case, concerned, reading, restricting
+from cli.options import OnePerson, any_case, concerned, reading, restricting
 from cli.times import END, MOMENT
 from cli.writing import write
 
@@ -61,7 +61,7 @@ def end(session: Session, who: str) -> Answer:
 
 
 @treatment.command("list", example="caretrace treatment list --patient pia --node north")
-@click.option("--patient", "--as", "who", metavar="PATIENT", required=True, help="Name or DID.")
+@click.option("--patient", "--as", "who", cls=OnePerson, metavar="PATIENT", required=True, help="Name or DID.")
 @reading
 @concerned
 def list_treatments(session: Session, who: str) -> Answer:

@@ -15,7 +15,7 @@ from caretrace.protocol.transaction import derived_id
 from node.contracts.entries import ACCESSES
 from node.gateway import token_socket
 from node.logins.confirmations import OwedConfirmations
-from node.member.custodian import PeerUnreachableError
+from node.member.custodian import PeerUnreachableError, WithheldError
 from node.records import access as custody
 from node.records import fact_index, filing_plan
 from node.records.held_records import transactions_at
@@ -181,10 +181,10 @@ async def test_a_file_whose_patient_has_objected_is_not_served_early(owed, north
     chain.grant(PIA, OF_SOUTH)
     get, height = await login(south), chain.kept.head.height
 
-    async def has_objected(patient: bytes) -> bool:
-        return patient == PIA.key
+    async def refuse(*_: object) -> None:
+        raise WithheldError("registration.objected", "the patient has objected")
 
-    nodes["north"].gatekeeper.has_objected = has_objected
+    nodes["north"].gatekeeper.checks.append(refuse)
     refused = await get(record)
 
     assert code_of(refused.json()) == "registration.objected"
