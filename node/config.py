@@ -166,8 +166,8 @@ class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
     With a ``client_id``, the node logs in at ``token_url``, or where the EHR says, and asks for ``scope``. ``ca`` is a
     file with the certificate (PEM) of a private authority. ``searches`` are types, each with optional parameters. Files
     are compared again after ``refresh_minutes``. ``mllp`` is ``HOST:PORT`` for HL7 version 2 from ``mllp_senders``, or
-    ``off``. ``mllp_authority`` is the assigning authority of the hospital's numbers. An admission declares a treatment
-    of ``treatment_days``; none with 0.
+    ``off``. ``mllp_authority`` is the assigning authority of the hospital's numbers. ``mllp_number_types`` are their
+    types. An admission declares a treatment of ``treatment_days``; none with 0.
     """
 
     fhir: _WebAddress = ""
@@ -183,6 +183,7 @@ class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
     mllp: str = "off"
     mllp_senders: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     mllp_authority: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    mllp_number_types: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ("MR", "MRN", "PI", "PT")
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
 
 

@@ -1,8 +1,10 @@
-"""Reads what a message of HL7 version 2 announces: its event and its patients. Also writes the acknowledgement."""
+"""Reads what a message of HL7 version 2 announces: its event, its patients and their visit."""
 
 import re
+from collections.abc import Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
+from datetime import datetime
+from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
@@ -10,6 +12,7 @@ if TYPE_CHECKING:
 
 _SEGMENTS = (b"MSH", b"EVN", b"PID", b"PV1", b"MRG")
 _LINE = re.compile(rb"[^\r\n]+")
+_TIME = re.compile(r"([0-9]{8,14})(?:\.[0-9]*)?([+-][0-9]{4})?")
 SEGMENTS_BYTES_MAX = 64 << 10
 
 
@@ -30,12 +33,25 @@ class Subject(NamedTuple):
 
 
 class Notice(NamedTuple):
-    """A message without its clinical content. ``kind`` and ``event`` are such as ADT and A01; ``visit`` is PV1-2."""
+    """A message without its clinical content. ``kind`` and ``event`` are such as ADT and A01.
+
+    Attributes:
+        fingerprint: the same if the message is sent again, also with a new time of sending.
+        event_s: when the event happened, by EVN; 0 if the message does not say.
+        patient_class: PV1-2, such as I for an inpatient.
+        visit, former_visit: the numbers in PV1-19 and MRG-5; empty if there is none.
+        is_correction: it may report that the text of a document or a report has changed.
+    """
 
     kind: str
     event: str
     is_production: bool
+    fingerprint: str
+    event_s: int
+    patient_class: str
     visit: str
+    former_visit: str
+    is_correction: bool
     subjects: tuple[Subject, ...]
 
 
@@ -48,7 +64,7 @@ def read_notice(message: bytes) -> Notice:
     # Imported late: few nodes need the library.
     from node.fhir.hl7v2 import Message, header_errors
 
-    header = _header_of(message)
+    header = header_of(message)
     if len(header) < 9:
         raise ValueError("it does not begin with a whole MSH segment")
     lines = [each for line in _LINE.finditer(message) if (each := line[0].lstrip())[:3] in _SEGMENTS]
@@ -64,51 +80,49 @@ def read_notice(message: bytes) -> Notice:
         whole = Message("\r".join((first, *others)))
         kind, event, *_ = next(whole.all("MSH", 9), ["", ""])
         return Notice(
-            kind.upper(),
-            (event or whole.first("EVN", 1)).upper(),
-            whole.first("MSH", 11).upper() not in ("T", "D"),
-            whole.first("PV1", 2).upper(),
-            tuple(_subject_of(Message(f"{first}\r{each}")) for each in groups),
+            kind=kind.upper(),
+            event=(event or whole.first("EVN", 1)).upper(),
+            is_production=whole.first("MSH", 11).upper() not in ("T", "D"),
+            fingerprint=_fingerprint(header, lines[1:]),
+            event_s=_seconds(whole.first("EVN", 6) or whole.first("EVN", 2)),
+            patient_class=whole.first("PV1", 2).upper(),
+            visit=whole.first("PV1", 19).strip('"'),
+            former_visit=whole.first("MRG", 5).strip('"'),
+            is_correction=kind.upper() == "MDM" or _has_corrected_order(message, lines[0][3:4]),
+            subjects=tuple(_subject_of(Message(f"{first}\r{each}")) for each in groups),
         )
 
 
 def control_id(message: bytes) -> str:
     """Return the sender's id of a message; empty if it has none."""
-    return "".join(_header_of(message)[9:10])[:64]
+    return "".join(header_of(message)[9:10])[:64]
 
 
-def acknowledgement(message: bytes, result: str, words: str, now_ms: int) -> bytes:
-    """Return the ACK of any bytes. ``result`` is A (accepted), E (error) or R (rejected)."""
-    header = _header_of(message)
-    is_valid = len(header) >= 9
-    fields = [*(header if is_valid else ("MSH", "^~\\&")), *[""] * 18]
-    bar = message.lstrip()[3:4].decode("latin-1") if is_valid else "|"
-    caret = fields[1][:1] or "^"
-    time = datetime.fromtimestamp(now_ms / 1000, UTC).strftime("%Y%m%d%H%M%S+0000")
-    kind = caret.join(("ACK", *fields[8].split(caret)[1:2]))
-    own = (
-        "MSH",
-        fields[1],
-        *fields[4:6],
-        *fields[2:4],
-        time,
-        "",
-        kind,
-        str(now_ms),
-        fields[10] or "P",
-        fields[11] or "2.5",
-    )
-    # A sender that asks for accept acknowledgements (MSH-15) waits for a code with C.
-    code = ("C" if fields[14].upper() == "AL" else "A") + result
-    said = re.sub(f"[^ -~]|[{re.escape(bar + fields[1])}]", " ", words)[:80]
-    return f"{bar.join(own)}\r{bar.join(('MSA', code, fields[9], said)).removesuffix(bar)}\r".encode("latin-1")
-
-
-def _header_of(message: bytes) -> list[str]:
+def header_of(message: bytes) -> list[str]:
     """Return the fields of MSH byte for byte, so that MSH-n is at n - 1."""
     line = _LINE.match(message[:SEGMENTS_BYTES_MAX].lstrip())
     text = line[0].decode("latin-1") if line else ""
     return text.split(text[3]) if text.startswith("MSH") and len(text) > 8 else []
+
+
+def _fingerprint(header: Sequence[str], segments: Sequence[bytes]) -> str:
+    """Hash sender, event, id and patients: some senders use an id twice. The time stands in for a missing id."""
+    named = (*header[2:4], header[8], "".join(header[9:10]) or header[6])
+    return blake2b(repr((named, [each.rstrip() for each in segments])).encode(), digest_size=16).hexdigest()
+
+
+def _seconds(text: str) -> int:
+    """Return a time of HL7 as seconds since 1970, or 0. Without a zone, it only compares with others of its sender."""
+    with suppress(ValueError):
+        if found := _TIME.fullmatch(text):
+            return int(datetime.strptime(found[1].ljust(14, "0") + (found[2] or "Z"), "%Y%m%d%H%M%S%z").timestamp())
+    return 0
+
+
+def _has_corrected_order(message: bytes, bar: bytes) -> bool:
+    """Tell whether an OBR segment has the status C in its field 25."""
+    orders = (line[0].split(bar, 26) for line in re.finditer(rb"(?<=[\r\n])OBR[^\r\n]*", message))
+    return any(each[25:26] == [b"C"] for each in orders)
 
 
 def _text_of(segments: bytes, character_set: str) -> str:

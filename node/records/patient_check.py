@@ -70,4 +70,4 @@ async def has_uncompared(numbers: PatientNumbers, patient: bytes, documents: Ite
 def _subjects(document: dict[str, Any]) -> Iterable[dict[str, Any]]:
     """Return the Patients that a document is about. Other resources may contain a mother or a donor."""
     is_converted = document.get("subject") == {"reference": "#patient"}
-    return patients_in(document) if is_converted or document.get("resourceType") == "Bundle" else ()
+    return patients_in(document) if is_converted or document.get("resourceType") in ("Bundle", "Patient") else ()

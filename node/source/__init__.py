@@ -13,7 +13,7 @@
 | ``intake`` | hands resources to ``node.records.filing``, and withdraws deleted ones |
 | ``pulls`` | brings one file in step with the EHR. ``followers`` decides when |
 | ``lacks`` | works out what a file lacks. ``gaps`` tells searches, also those of other hospitals |
-| ``mllp`` | receives HL7 version 2. ``admissions`` acts on each message |
+| ``mllp`` | receives HL7 version 2. ``admissions`` acts on each message, and ``visits`` knows the late ones |
 | ``bulk`` | fetches a Bulk Data export, and sorts its lines by patient. ``exports`` files them at the node |
 | ``parts`` | connects all of these |
 """

@@ -6,7 +6,9 @@ A message is only a doorbell. The node takes the patient's number, name and birt
 import logging
 from collections.abc import Callable, Sequence
 from shlex import quote
+from weakref import WeakValueDictionary
 
+import trio
 from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
@@ -14,7 +16,8 @@ from caretrace.protocol.codec import Value
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment, Reason
 from node.config import SourceSettings
 from node.contracts.treatment import TREATMENT_GROUND, load_treatment
-from node.fhir.hl7v2_notices import Identifier, Notice, Subject, acknowledgement, control_id, read_notice
+from node.fhir.hl7v2_acknowledgements import Rejection, acknowledgement
+from node.fhir.hl7v2_notices import Identifier, Notice, Subject, control_id, read_notice
 from node.fhir.people import Traits, demographics_of, is_placeholder, traits_of
 from node.member.context import MemberContext
 from node.member.custodian import why_refused
@@ -27,13 +30,14 @@ from node.records.labels import LabelKeyError
 from node.source.merges import Merges
 from node.source.progress import HOSPITAL, Problem, ProgressStore, problem
 from node.source.pulls import RESULTS, Pulls
+from node.source.visits import History, Visit
 from node.vault.errors import VaultError
 
 ADMISSIONS = ("A01", "A04", "A06", "A07", "A13")
 """Admitted, registered for a visit, changed between inpatient and outpatient, or the discharge was cancelled."""
 DISCHARGES = ("A03", "A11")
 MERGES = ("A18", "A34", "A40", "A47")
-UNLINK, RENUMBERING = "A37", "A47"
+CANCELLED_ADMISSION, CANCELLED_DISCHARGE, UNLINK, RENUMBERING = "A11", "A13", "A37", "A47"
 MERGED = "source.merged"
 LIFETIME_S = 60
 MESSAGES_KEPT_MS = 7 * 86_400_000
@@ -76,23 +80,24 @@ class Admissions:
         self._context, self._settings, self._system = context, settings, system
         self._numbers, self._registrar, self._pulls, self._progress = numbers, registrar, pulls, progress
         self._merges, self._want = merges, want
+        self._locks = WeakValueDictionary[str, trio.Lock]()
         self.received_ms: int | None = None
 
-    async def answer(self, message: bytes) -> bytes:
-        """Carry out a message, and return its acknowledgement. Doing it again changes nothing."""
-        self.received_ms, result, words = self._context.wall_ms(), "A", ""
+    async def answer(self, message: bytes, fault: str = "") -> bytes:
+        """Carry out a message, unless it came with a ``fault``. Return its acknowledgement; empty if none is wanted."""
+        self.received_ms, rejection = self._context.wall_ms(), None
         name = f"Message/{control_id(message)}"
         try:
-            await self._carry_out(await in_thread(_read, message))
+            await self._carry_out(await in_thread(_read, message, fault))
             async with self._progress.change(HOSPITAL) as progress:
                 progress.replace_problems([name], ())
         except MessageError as error:
-            result, words = "R" if error.is_passing else "E", str(error)
+            rejection = Rejection(error.code, str(error), error.is_passing)
             await self._keep(problem(name, error.code, error, self._context.wall_ms()))
         except VaultError as error:
-            result, words = "R", "the node cannot use its disk now; send it again"
+            rejection = Rejection(error.code, "the node cannot use its disk now; send it again", is_passing=True)
             log.error("a message of the EHR cannot be carried out: %s", error)
-        return acknowledgement(message, result, words, self._context.wall_ms())
+        return acknowledgement(message, rejection, self._context.wall_ms())
 
     async def report(self, sender: str, why: str) -> None:
         """Note that a sender was disconnected."""
@@ -113,44 +118,76 @@ class Admissions:
         event = notice.event if notice.kind == "ADT" else ""
         if not notice.subjects and event in (*ADMISSIONS, *DISCHARGES, *MERGES, UNLINK):
             raise MessageError("source.message_invalid", "it has no PID segment")
-        if event == UNLINK:
-            await self._unlink(notice.subjects)
-        reason = _REASONS.get(notice.visit, "outpatient")
         for subject in notice.subjects:
             numbers = self._own(subject.identifiers, "PID-3")
-            if event in MERGES:
-                await self._merge(numbers[0], self._own(subject.merged, "MRG-1"), event)
-            patient = await (self._admit(subject, numbers, reason) if event in ADMISSIONS else self._owner(numbers))
-            if patient and event in DISCHARGES:
-                await self._discharge(patient, reason)
-            if patient and await self._pulls.due(patient) is not None:
+            if event in (*ADMISSIONS, *DISCHARGES, *MERGES, UNLINK) or (event and notice.former_visit):
+                async with self._locks.setdefault(numbers[0], trio.Lock()):
+                    await self._act_once(notice, subject, numbers)
+            if (patient := await self._owner(numbers)) and await self._pulls.due(patient) is not None:
                 async with self._progress.change(patient) as progress:
-                    progress.note(each for each in self._pulls.kinds if each in _NEWS.get(notice.kind, (each,)))
+                    kinds = (each for each in self._pulls.kinds if each in _NEWS.get(notice.kind, (each,)))
+                    progress.note(kinds, with_parts=notice.is_correction)
                 self._want(patient)
+
+    async def _act_once(self, notice: Notice, subject: Subject, numbers: Sequence[str]) -> None:
+        """Carry out an event for one patient, unless this message was carried out before."""
+        patient, histories = await self._owner(numbers), self._progress.histories
+        history = await in_thread(histories.of, [*numbers, *(await self._pulls.numbers_of(patient) if patient else ())])
+        texts = (f"{notice.fingerprint} {notice.subjects.index(subject)}", notice.visit, notice.former_visit)
+        message, visit, former_visit = await in_thread(lambda: [*map(histories.key, texts)])
+        if message in history.messages:
+            return
+        history.rename(former_visit, visit)
+        if notice.event in MERGES:
+            await self._merge(numbers[0], self._own(subject.merged, "MRG-1"), notice.event)
+        elif notice.event == UNLINK:
+            await self._unlink(notice.subjects)
+        else:
+            await self._follow_visit(notice, subject, numbers, history, visit)
+        history.messages[message] = self._context.wall_ms()
+        await in_thread(histories.keep, numbers, history)
+
+    async def _follow_visit(
+        self, notice: Notice, subject: Subject, numbers: Sequence[str], history: History, visit: str
+    ) -> None:
+        reason, now_ms = _REASONS.get(notice.patient_class, "outpatient"), self._context.wall_ms()
+        is_back = notice.event == CANCELLED_DISCHARGE
+        if notice.event in DISCHARGES:
+            end = Visit("cancelled" if notice.event == CANCELLED_ADMISSION else "ended", reason, notice.event_s, now_ms)
+            ending = history.discharge(visit, end, now_ms - self._settings.treatment_days * 86_400_000)
+            if ending and (patient := await self._owner(numbers)):
+                await self._discharge(patient, ending)
+        elif notice.event in ADMISSIONS and (is_back or not history.has_ended(visit, notice.event_s)):
+            await self._admit(subject, numbers, reason)
+            history.admit(visit, Visit("open", reason, notice.event_s, now_ms))
 
     def _own(self, identifiers: Sequence[Identifier], field: str) -> list[str]:
         """Return the hospital's numbers. Without an authority, a number counts only if it is the only one."""
-        names = {self._system, self._settings.mllp_authority} - {""}
-        found = [each for each in identifiers if names & each.authorities and each.kind in ("", "MR", "PI", "PT")]
-        if len(identifiers) == 1 and not identifiers[0].authorities and identifiers[0].kind in ("", "MR", "PI", "PT"):
-            found = [*identifiers]
-        numbers = [number for each in found if not is_placeholder(number := f"{self._system}|{each.value}")]
-        if not numbers:
+        names, kinds = {self._system, self._settings.mllp_authority} - {""}, self._settings.mllp_number_types
+        is_alone = len(identifiers) == 1 and not identifiers[0].authorities
+        own = [each for each in identifiers if is_alone or names & each.authorities]
+        found = [each for each in own if each.kind in ("", *map(str.upper, kinds))]
+        if numbers := [number for each in found if not is_placeholder(number := f"{self._system}|{each.value}")]:
+            return numbers
+        if found or not identifiers:
+            advice = "It is empty, or a placeholder"
+        elif own:
+            advice = f"Set source.mllp_number_types; the message has {', '.join(sorted({each.kind for each in own}))}"
+        else:
             stated = ", ".join(sorted({name for each in identifiers for name in each.authorities})) or "none"
-            detail = f"{field} has no number of this hospital. Set source.mllp_authority; the message names {stated}"
-            raise MessageError("source.message_no_number", detail)
-        return numbers
+            advice = f"Set source.mllp_authority; the message names {stated}"
+        raise MessageError("source.message_no_number", f"{field} has no number of this hospital. {advice}")
 
     async def _owner(self, numbers: Sequence[str]) -> bytes | None:
         return await in_thread(owner_of, self._numbers, numbers)
 
-    async def _admit(self, subject: Subject, numbers: Sequence[str], reason: Reason) -> bytes | None:
-        """Register the patient if that is permitted, and declare the treatment. Return None if there is no file."""
+    async def _admit(self, subject: Subject, numbers: Sequence[str], reason: Reason) -> None:
+        """Register the patient if that is permitted, and declare the treatment."""
         try:
             patient, _ = await self._registrar.register(numbers, demographics_of([subject.resource]))
         except RegistrationError as error:
             if error.code in ("registration.off", "registration.objected"):
-                return None
+                return
             raise MessageError(error.code, str(error), is_passing=error.is_passing) from None
         if differences := await self._numbers.differences(patient, numbers, traits_of([subject.resource])):
             known = f"this hospital knows the number {numbers[0].partition('|')[2]}"
@@ -165,9 +202,8 @@ class Admissions:
                 start_s, end_s = before.start_s, max(before.end_s, end_s)
                 reason = before.reason if before.reason == "inpatient" else reason
                 if before.reason == reason and end_s - before.end_s < 3600:
-                    return patient
+                    return
             await self._commit(DeclareTreatment(patient, start_s, end_s, reason), "treatment.same")
-        return patient
 
     async def _discharge(self, patient: bytes, reason: Reason) -> None:
         treatment = load_treatment(self._context.state, patient, self._context.member, self._context.now_s())
@@ -226,7 +262,7 @@ class Admissions:
 
 
 class ProblemExpiry(SingleJob):
-    """Drops the merges that a person has carried out, and old problems with messages."""
+    """Drops the merges that a person has carried out, old problems with messages, and old visits."""
 
     name = "source_problems"
     follows_blocks = False
@@ -239,6 +275,7 @@ class ProblemExpiry(SingleJob):
 
     async def do(self) -> bool:
         """Look at each problem that has no patient."""
+        await in_thread(self._progress.histories.expire, self._context.wall_ms())
         async with self._progress.change(HOSPITAL) as progress:
             progress.problems = await in_thread(lambda: [*filter(self._is_open, progress.problems)])
         return True
@@ -255,7 +292,9 @@ def owner_of(known: PatientNumbers, numbers: Sequence[str]) -> bytes | None:
     return next(filter(None, map(known.owner, (*numbers, *typed))), None)
 
 
-def _read(message: bytes) -> Notice:
+def _read(message: bytes, fault: str) -> Notice:
+    if fault:
+        raise MessageError("source.message_invalid", fault)
     try:
         return read_notice(message)
     except ValueError as error:

@@ -8,11 +8,13 @@ import math
 import socket
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
+from typing import NamedTuple
 
 import trio
 
 START, END = b"\x0b", b"\x1c\r"
 MESSAGE_BYTES_MAX = 16 << 20
+HEAD_BYTES = 64 << 10
 CONNECTIONS_MAX = 16
 MESSAGE_S = 60.0
 """How long the rest of a message may take. Between two messages, a sender may be silent for any time."""
@@ -22,18 +24,26 @@ class FramingError(Exception):
     """A sender does not keep to MLLP, or to its limits here."""
 
 
+class Frame(NamedTuple):
+    """A message. If it is too large, ``content`` is only its beginning, and ``fault`` says so."""
+
+    content: bytes
+    fault: str = ""
+
+
 class Listener:
     """Serves the senders of one hospital."""
 
     def __init__(
         self,
         senders: Sequence[str],
-        answer: Callable[[bytes], Awaitable[bytes]],
+        answer: Callable[[bytes, str], Awaitable[bytes]],
         report: Callable[[str, str], Awaitable[None]],
     ) -> None:
         """``senders`` are addresses or networks; without any, only this machine may send.
 
-        ``answer`` returns the acknowledgement of a message. ``report`` gets a sender and why it was disconnected.
+        ``answer`` returns the acknowledgement of a frame, or nothing. ``report`` gets a sender and why it was
+        disconnected.
         """
         self._senders = [ipaddress.ip_network(each, strict=False) for each in senders or ("127.0.0.0/8", "::1")]
         self._answer, self._report = answer, report
@@ -66,34 +76,39 @@ class Listener:
         try:
             async with aclosing(messages_of(stream)) as messages:
                 async for message in messages:
-                    await stream.send_all(START + await self._answer(message) + END)
+                    if answer := await self._answer(*message):
+                        await stream.send_all(START + answer + END)
         finally:
             self._connections -= 1
 
 
-async def messages_of(stream: trio.abc.ReceiveStream) -> AsyncGenerator[bytes, None]:
+async def messages_of(stream: trio.abc.ReceiveStream) -> AsyncGenerator[Frame, None]:
     """Yield the messages of a connection until it ends.
 
     Raises:
         FramingError: says what is wrong.
     """
-    waiting, searched, deadline = bytearray(), 0, 0.0
+    waiting, searched, deadline, fault = bytearray(), 0, 0.0, ""
+    too_large = f"the message has more than {MESSAGE_BYTES_MAX} bytes; send it without its attachments"
     while True:
         if not searched:
             waiting, deadline = waiting.lstrip(b"\r\n\0 "), trio.current_time() + MESSAGE_S
         if waiting and not waiting.startswith(START):
             raise FramingError("a message does not begin with the byte 0x0b of MLLP; TLS is not supported here")
         if (end := waiting.find(END[:1], searched)) >= 0:
-            yield bytes(waiting[1:end])
-            waiting, searched = waiting[end + 1 :], 0
+            yield Frame(bytes(waiting[1:end]), too_large if end - 1 > MESSAGE_BYTES_MAX else fault)
+            waiting, searched, fault = waiting[end + 1 :], 0, ""
             continue
-        if (searched := len(waiting)) > MESSAGE_BYTES_MAX:
-            raise FramingError(f"a message has more than {MESSAGE_BYTES_MAX} bytes")
+        if fault or len(waiting) - 1 > MESSAGE_BYTES_MAX:
+            # Read on to its end: a sender that gets no answer repeats the message, and sends no other.
+            del waiting[HEAD_BYTES:]
+            fault = too_large
+        searched = len(waiting)
         piece = b""
         with trio.move_on_at(deadline if waiting else math.inf):
             piece = bytes(await stream.receive_some())
         if not piece and waiting:
-            raise FramingError("a message was not sent to its end")
+            raise FramingError(fault or "a message was not sent to its end")
         if not piece:
             return
         waiting += piece

@@ -13,6 +13,7 @@ import msgspec
 import trio
 
 from node.member.threads import in_thread
+from node.source.visits import Histories
 from node.vault.data_keys import DataKeys, SealedRows
 from node.vault.errors import DataKeyDamagedError, RowDamagedError
 
@@ -72,6 +73,7 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
         is_requested: an operator wants the file, whether or not anybody may read it.
         answers: a person's answers to questions, by entry: a record, or ``new``.
         searched_ids: the EHR's patients whom the ``readings`` are about; none if it was not certain who is meant.
+        parts_read_ms: when the Binaries and Medications of each type were last read.
     """
 
     readings: dict[str, Reading] = {}
@@ -80,6 +82,7 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
     is_requested: bool = False
     answers: dict[str, str] = {}
     searched_ids: tuple[str, ...] = ()
+    parts_read_ms: dict[str, int] = {}
 
     def outdated(self, kinds: Iterable[str], height: int, time_ms: int) -> list[str]:
         """Return the types that were not searched since a height, since a time, or since a notice."""
@@ -92,9 +95,11 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
             or last.notices != self.notices.get(kind, 0)
         ]
 
-    def note(self, kinds: Iterable[str]) -> None:
-        """Note that the EHR has news of some types."""
+    def note(self, kinds: Iterable[str], *, with_parts: bool = False) -> None:
+        """Note that the EHR has news of some types. ``with_parts``: a Binary may have changed without its resource."""
         for kind in kinds:
+            if with_parts:
+                self.parts_read_ms.pop(kind, None)
             self.notices[kind] = self.notices.get(kind, 0) + 1
 
     def replace_problems(self, subjects: Iterable[str], problems: Iterable[Problem]) -> None:
@@ -114,7 +119,8 @@ class FileProgress(msgspec.Struct, kw_only=True, omit_defaults=True):
 class Copy(msgspec.Struct, frozen=True, array_like=True):
     """A resource that was filed: its digest, its record, and the EHR's address then. No digest: it is sent again.
 
-    ``patient`` is the id of the EHR's patient to whom it referred; empty if that is not known.
+    ``patient`` is the id of the EHR's patient to whom it referred; empty if that is not known. ``parts`` is the
+    digest of the Binaries and Medications that were filed with it.
     """
 
     digest: str
@@ -122,6 +128,7 @@ class Copy(msgspec.Struct, frozen=True, array_like=True):
     server: str
     is_withdrawn: bool = False
     patient: str = ""
+    parts: str = ""
 
 
 class Copies(msgspec.Struct):
@@ -150,12 +157,14 @@ class ProgressStore:
 
     Attributes:
         files: by patient. Empty before ``load``; change them only with ``change``.
+        histories: how far the messages about each patient were carried out.
     """
 
     def __init__(self, data_keys: DataKeys) -> None:
         """Read nothing yet."""
         self.files: dict[bytes, FileProgress] = {}
         self._rows, self._copies = data_keys.rows("source"), data_keys.rows("sourced")
+        self.histories = Histories(data_keys)
         self._is_loaded = False
         self._changing = trio.Lock()
 

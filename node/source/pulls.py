@@ -41,7 +41,10 @@ STAYS = ("Encounter", "EpisodeOfCare")
 STAYS_READ_MAX = 20
 """If resources name more unknown stays, one search for all stays is quicker than their reads."""
 PARTIAL = "source.partial"
+PART_UNREAD = "source.part_unread"
 PARTS_MAX = 256
+PARTS_FRESH_MS = 86_400_000
+"""Letters are large, so a refresh reads them again only after this time."""
 BATCH_BYTES_MAX = 64 << 20
 
 T = TypeVar("T")
@@ -131,6 +134,9 @@ class Pulls:
                 changed = {name: each for name, each in records.items() if _has_changed(target, name, each)}
                 tally = Tally(dict.fromkeys(records.keys() - changed, "same"), questions)
                 await self._file(target, changed, tally, resources)
+                for name in records.keys() - changed:
+                    if not resources.keys().isdisjoint(self._referred(records[name], PART_TYPES)):
+                        await self._compare_parts(target, name, records[name], tally, resources)
             except IdentityError as error:
                 tally = Tally({}, [self._intake.problem(WHOLE_FILE, error.code, error)])
         async with self._progress.change(patient) as progress:
@@ -197,7 +203,44 @@ class Pulls:
                 found |= await self._read_missing(target, name, tally, may_hide=_kind(name) in partial)
             changed = {name: each for name, each in found.items() if _has_changed(target, name, each)}
             await self._file(target, changed, tally, {})
+            await self._refresh_parts(
+                target, readings, {k: each for k, each in found.items() if k not in changed}, tally
+            )
             await self._finish(patient, readings, tally)
+
+    async def _refresh_parts(
+        self, target: Target, readings: Mapping[str, Reading], unchanged: Mapping[str, bytes], tally: Tally
+    ) -> None:
+        """Compare the parts of unchanged resources, after a correction, on request, or if that is long ago."""
+        before = await self._progress.of(target.patient)
+        read_ms = {} if before.is_requested else before.parts_read_ms
+        due = {kind for kind, each in readings.items() if read_ms.get(kind, 0) < each.time_ms - PARTS_FRESH_MS}
+        for name, content in unchanged.items():
+            if _kind(name) in due:
+                await self._compare_parts(target, name, content, tally, {})
+        if done := due - {each.kind for each in tally.problems if each.code == PART_UNREAD}:
+            async with self._progress.change(target.patient) as progress:
+                # A notice that came meanwhile may be about a part that was read before it.
+                done = {kind for kind in done if progress.notices.get(kind, 0) == readings[kind].notices}
+                progress.parts_read_ms |= {kind: readings[kind].time_ms for kind in done}
+
+    async def _compare_parts(
+        self, target: Target, name: str, content: bytes, tally: Tally, given: Mapping[str, bytes]
+    ) -> None:
+        """File an unchanged resource again if one of its parts has changed."""
+        before, named = target.copies.entries[name], {*self._referred(content, PART_TYPES)}
+        if before.is_withdrawn or not named:
+            return
+        parts = await self._parts(content, {}, given)
+        if named - parts.keys():
+            detail = "its document or its medicine cannot be read again, so its record may be outdated"
+            tally.problems.append(self._intake.problem(name, PART_UNREAD, detail))
+        elif self._parts_digest(content, parts) != before.parts:
+            await self._file(target, {name: content}, tally, parts)
+
+    def _parts_digest(self, content: bytes, parts: Mapping[str, bytes]) -> str:
+        digests = [digest_of(parts.get(name, b"")) for name in sorted({*self._referred(content, PART_TYPES)})]
+        return digest_of("".join(digests).encode()) if digests else ""
 
     async def _search(self, target: Target, kind: str, tally: Tally) -> dict[str, bytes]:
         found = dict[str, bytes]()
@@ -244,6 +287,9 @@ class Pulls:
                 done = await self._intake.file(target, batch)
                 tally.answers.update(done.answers)
                 tally.problems.extend(done.problems)
+                for filed in done.answers:
+                    digest = self._parts_digest(batch[filed], batch)
+                    target.copies.entries[filed] = replace(target.copies.entries[filed], parts=digest)
                 batch, size_bytes = {}, 0
         for name in {each.entry for each in tally.problems} & tally.answers.keys() & changed.keys():
             target.copies.entries[name] = replace(target.copies.entries[name], digest="")
@@ -331,6 +377,7 @@ class Pulls:
             # Without a search, they are those of an export.
             progress.problems = [] if progress.readings else progress.problems
             progress.readings, progress.notices, progress.is_requested, progress.searched_ids = {}, {}, False, ()
+            progress.parts_read_ms = {}
 
 
 def _kind(name: str) -> str:

@@ -256,6 +256,8 @@ def test_a_number_belongs_to_one_patient(network: Operated) -> None:
     alone.write_text(json.dumps(hay_fever(1) | {"subject": {"identifier": {"system": "urn:kis", "value": "77-1"}}}))
     adding = ("record", "add", str(alone), "--category", "condition", "--node", "north", "--patient")
     assert network.refusal(*adding, "max", exit_code=1)["code"] == "patient.another"
+    alone.write_text(json.dumps({"resourceType": "Patient", "identifier": [{"system": "urn:kis", "value": "77-1"}]}))
+    assert network.refusal(*adding, "max", exit_code=1)["code"] == "patient.another"
     of_pia = ("record", "add", path, "--category", "document", "--node", "north", "--patient", "max")
     assert network.refusal(*of_pia, exit_code=1)["code"] == "patient.another"
     network.ask(*adding, "pia")

@@ -10,6 +10,7 @@ import trio.testing
 
 from node.contracts.signers import is_unclaimed
 from node.contracts.treatment import TREATMENTS
+from node.fhir.hl7v2_acknowledgements import Rejection, acknowledgement
 from node.fhir.people import traits_of
 from node.people.patient_names import Cause
 from node.people.unclaimed import Objection
@@ -76,6 +77,105 @@ async def test_only_the_discharge_from_the_stay_ends_its_treatment(town):
         assert (await send(town, message("ADT^A03", pia, "PV1|1|I")), treatment(town)) == ("AA", None)
 
 
+def visit(event, number="", kind="I", at="", also=""):
+    """A message about a visit of Pia. ``also`` makes it another message with the same meaning."""
+    pia = f"PID|1||4711{OWN}||Sommer^Pia||19510209"
+    return message(f"ADT^{event}", f"EVN|{event}|{at}||{also}", pia, f"PV1|1|{kind}{'|' * 17}{number}")
+
+
+IN, OUT = visit("A01", "V1"), visit("A03", "V1")
+STORIES = {
+    "an admission is repeated after its discharge": ([IN, OUT, IN], None),
+    "the same, with no visit and a new time": (
+        [visit("A01"), visit("A03"), visit("A01").replace("1200", "1300")],
+        None,
+    ),
+    "another admission comes for an ended visit": ([IN, OUT, visit("A01", "V1", also="1")], None),
+    "a discharge overtakes its admission": ([OUT, IN], None),
+    "a discharge is repeated during the next stay": ([IN, OUT, visit("A01", "V2"), OUT], "inpatient"),
+    "the discharge of an earlier stay is late": ([IN, visit("A01", "V2"), OUT], "inpatient"),
+    "a discharge is about an unknown stay": ([IN, visit("A03", "V0")], "inpatient"),
+    "an earlier stay never had a discharge": ([IN, visit("A01", "V2"), visit("A03", "V2")], None),
+    "a discharge is cancelled, and then repeated": ([IN, OUT, visit("A13", "V1"), OUT], "inpatient"),
+    "an admission is cancelled, and made again": ([IN, visit("A11", "V1"), visit("A01", "V1", also="1")], "inpatient"),
+    "a later admission has the same number": (
+        [
+            IN,
+            visit("A03", "V1", at="202612011000+0100"),
+            visit("A01", "V1", at="202612010930+0000"),
+            visit("A03", "V1", at="20261130"),
+        ],
+        "inpatient",
+    ),
+    "a discharge does not state the class": ([IN, visit("A03", "V1", kind="")], None),
+    "one of two visits to clinics ends": (
+        [visit("A04", "V1", "O"), visit("A04", "V2", "O"), visit("A03", "V2", "O")],
+        "outpatient",
+    ),
+    "a stay gets another number": ([IN, visit("A50", "V2") + "MRG|||||V1", visit("A03", "V2")], None),
+}
+
+
+@pytest.mark.parametrize("story", STORIES)
+async def test_a_late_or_repeated_message_neither_opens_a_file_nor_ends_a_stay_also_after_a_restart(town, story):
+    (*earlier, last), reason = STORIES[story]
+    town.vote_for_treatments()
+    for each in earlier:
+        assert await send(town, each) == "AA"
+    town.start()
+
+    assert (await send(town, last), treatment(town) and treatment(town).reason) == ("AA", reason)
+
+
+async def test_a_merge_that_is_repeated_after_its_undoing_is_not_carried_out_until_a_year_has_passed(town):
+    merge = message("ADT^A40", f"PID|1||4800{OWN}", f"MRG|4711{OWN}")
+    for each in (merge, message("ADT^A37", f"PID|1||4711{OWN}", f"PID|2||4800{OWN}"), merge):
+        assert await send(town, each) == "AA"
+    assert owner(town, "4800") is None
+
+    town.chain.time_ms += 366 * 86_400_000
+    await town.source.upkeep.do()
+    assert (await send(town, merge), owner(town, "4800")) == ("AA", PIA.key)
+
+
+async def test_a_hospital_names_its_own_type_of_numbers(town):
+    town.start(registers=True, mllp_number_types=("epi",))
+
+    assert await send(town, message("ADT^A01", UNA.replace("5007", f"1{OWN}~5007").replace("MR|", "EPI|"))) == "AA"
+    assert (owner(town, "1"), bool(owner(town, "5007"))) == (None, True)
+
+
+@pytest.mark.parametrize(("version", "kind", "place"), [("2.5.1", "ACK^A01^ACK", 8), ("2.3", "ACK^A01", 1)])
+async def test_an_acknowledgement_has_the_form_of_its_version_and_the_whole_reason(town, version, kind, place):
+    text = message("ADT^A01", UNA.replace(OWN, "^^^ELSEWHERE^MR"), header=f"P|{version}")
+
+    answer = hl7.parse((await town.source.admissions.answer(text.encode())).decode())
+
+    assert (str(answer.segment("MSH")[9]), "message names ELSEWHERE" in str(answer.segment("ERR")[place])) == (
+        kind,
+        True,
+    )
+
+
+@pytest.mark.parametrize(
+    ("modes", "codes"),
+    [
+        ("|", ["AA", "AE"]),
+        ("NE|NE", [None, None]),
+        ("AL|AL", ["CA", "CE"]),
+        ("ER|NE", [None, "CE"]),
+        ("ER|AL", ["AA", "AE"]),
+        ("NE|SU", ["AA", None]),
+    ],
+)
+def test_a_sender_gets_only_the_acknowledgements_that_it_asks_for(modes, codes):
+    text = message("ADT^A01", header=f"P|2.5|||{modes}").encode()
+
+    answers = [acknowledgement(text, each, 0).decode() for each in (None, Rejection("code", "words"))]
+
+    assert [str(hl7.parse(each).segment("MSA")[1]) if each else None for each in answers] == codes
+
+
 @pytest.mark.parametrize("reason", ["setting", "objection"])
 async def test_an_admission_registers_nobody_against_the_setting_or_an_objection(town, reason):
     town.start(registers=reason != "setting")
@@ -92,8 +192,9 @@ async def test_an_admission_registers_nobody_against_the_setting_or_an_objection
         (message("ADT^A01", UNA.replace(OWN, "^^^KIS^PI"), header="P|2.3||||||8859/1"), "latin-1"),
         (message("ADT", "EVN|A01", UNA.replace(OWN, ""), header="P|2.1").replace("\r", "\n"), "cp1252"),
         (message("ADT^A01", UNA, "OBX|1|ED|||" + "A" * 1_000_000).replace("|", "#").replace("^", "$"), "utf-8"),
+        (message("ADT^A01", UNA.replace(OWN, "^^^KIS^mrn")), "utf-8"),
     ],
-    ids=["several numbers", "local authority", "version 2.1", "other separators"],
+    ids=["several numbers", "local authority", "version 2.1", "other separators", "type MRN"],
 )
 async def test_messages_are_read_as_systems_write_them(town, text, encoding):
     town.start(registers=True, mllp_authority="KIS")
@@ -107,6 +208,7 @@ async def test_messages_are_read_as_systems_write_them(town, text, encoding):
     [
         (message("ADT^A01", UNA.replace(OWN, "^^^OTHER^MR")), "mllp_authority"),
         (message("ADT^A01", UNA.replace(OWN, "^^^^SS")), "no number of this hospital"),
+        (message("ADT^A01", UNA.replace("^MR", "^AN")), "mllp_number_types"),
         (message("ADT^A01", UNA.replace("5007", "UNKNOWN")), "no number of this hospital"),
         (message("ADT^A01", UNA.replace("19510209", "")), "birth date"),
         (message("ADT^A01", UNA.replace("5007", "4711")), "with another"),
@@ -208,6 +310,21 @@ async def test_messages_may_come_in_any_pieces_and_each_gets_its_answer(town):
 
     assert (answers.count(b"\rMSA|AA|MSG-1\r\x1c\r"), answers.count(b"\x0bMSH|")) == (3, 3)
     assert len({owner(town, each) for each in "123"} - {None}) == 3
+
+
+async def test_a_message_that_is_too_large_is_refused_and_the_connection_goes_on(town):
+    large = message("ADT^A01", UNA, "OBX|1|ED|||" + "A" * (17 << 20))
+    silent = message("ADT^A01", UNA.replace("5007", "1"), header="P|2.5|||NE|NE")
+    async with connected(town) as stream:
+        for each in (large, silent, message("ADT^A01", UNA.replace("5007", "2"))):
+            await stream.send_all(b"\x0b" + each.encode() + b"\x1c\r")
+        answers = b""
+        while answers.count(b"\x1c\r") < 2:
+            answers += await stream.receive_some()
+
+    first, second, _ = answers.split(b"\x1c\r")
+    assert (b"MSA|AE|MSG-1|the message has more than" in first, b"MSA|AA" in second) == (True, True)
+    assert [bool(owner(town, each)) for each in ("5007", "1", "2")] == [False, True, True]
 
 
 @pytest.mark.parametrize(

@@ -1,5 +1,7 @@
 """A file gets the records of the patients whom the EHR has merged with its person, and loses those of anybody else."""
 
+from itertools import count
+
 import pytest
 
 from caretrace.protocol.ids import IdKind
@@ -16,6 +18,7 @@ OWN, BRUNO, NAMESAKE = (
     patient("p2", "4800"),
 )
 PENICILLIN, LATEX = entry(ALLERGY, "a1", "Penicillin"), entry(ALLERGY, "a2", "Latex", of="p2")
+IDS = count()
 BOTH, ONLY_HERS = (["Latex", "Penicillin"], False), (["Penicillin"], True)
 
 
@@ -39,7 +42,7 @@ def pid(person):
 
 
 async def send(town, event, *segments):
-    header = f"MSH|^~\\&|EHR|NORTH|CARETRACE|NORTH|20261201120000||ADT^{event}|{event}|P|2.5"
+    header = f"MSH|^~\\&|EHR|NORTH|CARETRACE|NORTH|20261201120000||ADT^{event}|{next(IDS)}|P|2.5"
     return (await town.source.admissions.answer("\r".join((header, *segments)).encode())).split(b"MSA|")[1][:2].decode()
 
 
