@@ -271,7 +271,7 @@ def test_a_physician_of_south_sees_the_allergy_that_only_norths_ehr_had(
     record_property("seconds", (pc.run("return performance.now()") - began_ms) / 1000)
 
     until(lambda: pc.run("return document.querySelector('#gaps')?.hidden ?? true"))
-    pc.see("[data-section=medicines] li", "Warfarin")
+    pc.see("[data-section=medicines] .entry", "Warfarin")
     pc.see("#chart[aria-busy=false]")
     pc.press("[data-view=records]")
     pc.see("main", "Laboratory results (45)")

@@ -2,38 +2,20 @@
 import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import test from 'node:test';
+import { openChart } from './chart_page.mjs';
 import { drawn } from './document.mjs';
 import { ageWords } from '../../../node/web/pages/chart/banner.js';
-import { Chart } from '../../../node/web/pages/chart/chart.js';
-import { RecordFile } from '../../../node/web/pages/record_list.js';
 import { entriesOf } from '../../../node/web/pages/summary/contents.js';
 import { eventsOf, timelineOf } from '../../../node/web/pages/summary/events.js';
-import { loadWords, loadWordsOf } from '../../../node/web/words/words.js';
-
-await loadWords('en', true);
-await loadWordsOf('chart');
-Date.now = () => Date.parse('2026-12-26T10:00:00Z');
-const CATEGORIES = { Allergy: 'allergy', Medication: 'medication', Condition: 'condition', Observation: 'laboratory', Immunization: 'immunization' };
-const categoryOf = ({ resourceType = '' }) => Object.entries(CATEGORIES).find(([start]) => resourceType.startsWith(start))?.[1] ?? 'document';
 
 /** The page with these resources or texts open, and `unopened` more records of each category. */
 async function pageOf(contents, unopened = 0, options = {}) {
-  const rows = contents.map((each, place) => ({ record: `r-${place}`, custodian: 'north', category: categoryOf(each), earlier: [] }));
-  const kinds = [...new Set(rows.map(({ category }) => category))]
-    .map((category) => ({ category, count: rows.filter((each) => each.category === category).length + unopened }));
-  const opened = new Map(contents.map((each, place) => [`r-${place}`, { content: Buffer.from(typeof each === 'string' ? each : JSON.stringify(each)) }]));
-  globalThis.fetch = async (address) => new Response(JSON.stringify({
-    kinds, records: rows.filter(({ category }) => new RegExp(`overview=(summary|${category})`).test(address)),
-  }));
-  const names = { hospital: () => 'North', hospitals: () => 'North' };
-  const file = new RecordFile({ me: { kind: 'staff', member: 'north' }, names, hospitals: { member: 'north' }, opened }, 'did:key:otto', null, { kinds });
-  const chart = new Chart(file, options);
-  await chart.open();
+  const { chart, page } = await openChart(contents.map((content) => ({ hospital: 'North', content })), { unopened, ...options });
   const lists = drawn(chart.place.all('[data-kind]'));
   for (const button of lists.all('.show')) await button.happens('click');
-  const place = drawn([chart.warnings, chart.place]);
-  const starting = (elements) => (title) => elements.find((each) => each.all('.record')[0]?.textContent.startsWith(title))?.textContent ?? '';
-  return { summary: place, lists, line: starting([...chart.place.all('li:not(.group)'), ...chart.warnings.all('li')]), row: starting(lists.all('tr')) };
+  const starting = (elements) => (title, section) => elements.filter((each) => !section || each.closest(`[data-section=${section}]`))
+    .find((each) => each.all('.record')[0]?.textContent.startsWith(title))?.wording ?? '';
+  return { summary: page, lists, line: starting([...chart.place.all('.entry'), ...chart.warnings.all('.entry')]), row: starting(lists.all('tr')) };
 }
 
 const bundle = JSON.parse(readFileSync(new URL('../../cases/hard_chart.json', import.meta.url), 'utf8'));
@@ -59,19 +41,18 @@ test('a medicine that is taken as needed has its maximum', () => {
 test('a result keeps its note, and a prohibition its reason', () => {
   bothSay(otto, 'Heparin', 'must NOT be given', 'because of Heparin-induced thrombocytopenia');
   assert.doesNotMatch(otto.row('Heparin'), /dose not stated/);
-  assert.match(otto.summary.textContent, /Danger Potassium: 6\.8 mmol\/L · critically high · Sample haemolysed, repeat · 24 Dec 2026, \d+:\d\d · usual 3\.5–5\.1/);
+  assert.match(otto.line('Potassium', 'results'), /Danger Potassium 6\.8 mmol\/L critically high 3\.5–5\.1 24 Dec 2026, \d+:\d\d North Sample haemolysed, repeat/);
   assert.match(otto.lists.textContent, /PotassiumSample haemolysed, repeat.*?6\.8 mmol\/Lcritically high/);
 });
 
 test('an infusion of last week and an old blood group are in sight', () => {
-  assert.match(otto.line('Pembrolizumab'), /last given 18 Dec 2026/);
+  assert.match(otto.line('Pembrolizumab'), /18 Dec 2026 North given/);
   bothSay(otto, 'ABO', 'O Rh negative');
 });
 
 test('list and summary agree on what is proposed, on hold, preliminary or critical', () => {
   assert.match(otto.row('Apixaban'), /5 mg, 2 × a dayonly planned or proposed/);
-  assert.match(otto.summary.textContent, /only planned or proposed: Apixaban/);
-  assert.equal(otto.line('Apixaban'), '');
+  assert.match(otto.summary.all('[data-group=planned] .entry')[0].wording, /^Apixaban.*only planned or proposed/);
   bothSay(otto, 'Metformin', 'on hold');
   assert.match(otto.line('Hemoglobin'), /6\.9 g\/dL.*preliminary/);
   assert.match(otto.lists.textContent, /HemoglobinClottedcancelled.*Hemoglobin6\.9 g\/dLpreliminarylow/);
@@ -79,7 +60,7 @@ test('list and summary agree on what is proposed, on hold, preliminary or critic
 });
 
 test('each line and each row opens its whole record', async () => {
-  const lines = [...otto.summary.all('li:not(.group)'), ...otto.lists.all('tr').filter((each) => each.all('td').length)];
+  const lines = [...otto.summary.all('.entry'), ...otto.lists.all('tr').filter((each) => each.all('td').length)];
   for (const each of lines) each.all('.record')[0].happens('click');
 
   const dialogs = document.body.all('dialog');
@@ -96,7 +77,7 @@ test('a range that is written as text is compared, unless it can be read in two 
     '4.000-10.000': unsure, '10-50 mg/dL': unsure, '6-9 (fasting), 1-4 otherwise': unsure,
   };
   for (const [text, flag] of Object.entries(cases)) bothSay(await pageOf([result({ referenceRange: [{ text }] })]), 'Urea', flag);
-  assert.match((await pageOf([result({ referenceRange: [{ text: '≤5' }] })])).summary.textContent, /in the usual range \(1\)Urea: 5/);
+  assert.match((await pageOf([result({ referenceRange: [{ text: '≤5' }] })])).summary.all('[data-group=usual]')[0].wording, /In the usual range \(1\).* Urea 5/);
 });
 
 test('a line names each element that may change its meaning and that the page does not know', async () => {
@@ -122,14 +103,14 @@ test('a usual result with a note or a status has its own line, and keeps its dig
 test('a judgement counts if only the parts have values, or nothing has', async () => {
   const judged = (code, more) => result({ valueQuantity: undefined, interpretation: [{ coding: [{ code }] }], ...more });
   const component = [['8480-6', 180], ['8462-4', 99]].map(([code, value]) => ({ code: { coding: [{ code }] }, valueQuantity: { value } }));
-  assert.match((await pageOf([judged('AA', { component })])).line('Blood pressure'), /^Danger Blood pressure: 180\/99 · critical/);
+  assert.match((await pageOf([judged('AA', { component })])).line('Urea'), /^Danger Urea 180\/99 critical/);
   bothSay(await pageOf([judged('POS')]), 'Urea', 'positive');
   assert.match((await pageOf([{ resourceType: 'DiagnosticReport', conclusion: 'Critical high' }])).line('Report'), /^Danger/);
 });
 
 test('of two results of one moment, neither hides the other', async () => {
   const { summary } = await pageOf(['E. coli', 'MRSA'].map((valueString) => result({ code: { text: 'Culture' }, valueQuantity: undefined, valueString })));
-  assert.match(summary.textContent, /Culture: E\. coli.*Culture: MRSA/);
+  assert.match(summary.wording, /Culture E\. coli.*Culture MRSA/);
 });
 
 test('nothing is counted from a part of the records', async () => {
@@ -149,7 +130,7 @@ test('the text of a CDA section stands in the section of its subject, marked as 
   for (const content of [CDA, CDA.replace(/<(\/?)(?=\w)/g, '<$1v3:'), attached('application/xml', CDA)]) {
     const { line, summary } = await pageOf([content]);
     assert.equal(line('Allergien'), 'Check Allergien, Letter · the text of a document, not summarised · 1 Dec 2026Penicillin | anaphylaxis');
-    assert.match(summary.textContent, /1 letter, scan or other document is not summarised.*Current medicinesCheck Letter · the text/);
+    assert.match(summary.textContent, /1 letter, scan or other document is not summarised.*MedicinesCheck Letter · the text/);
   }
 });
 
@@ -165,7 +146,7 @@ test('the resources in a Bundle of FHIR XML are shown, also as an attachment', a
     </MedicationStatement></resource></entry></Bundle>`;
   for (const content of [xml, attached('application/fhir+xml', xml)]) {
     const { line, lists } = await pageOf([content]);
-    assert.match(line('Warfarin'), /Warfarin: 2\.5 mg, on Monday/);
+    assert.match(line('Warfarin'), /Warfarin 2\.5 mg, on Monday/);
     assert.match(lists.textContent, /Warfarin2\.5 mg, on Mondaycurrent/);
   }
 });
@@ -174,10 +155,9 @@ test('a germ in a culture or a positive test is marked although the hospital has
   const said = (text, valueString) => result({ code: { text }, valueQuantity: undefined, valueString });
   const page = await pageOf([said('Urine culture', 'No growth'), said('HIV 1 Ab', 'Reactive'), said('SARS-CoV-2 RNA', 'NOT DETECTED')]);
 
-  assert.match(otto.line('Blood culture'), /^Check Blood culture: Staphylococcus aureus.*not judged/);
-  assert.match(page.line('HIV 1 Ab'), /^Check HIV 1 Ab: Reactive/);
-  assert.deepEqual(page.summary.all('.group li').map((each) => each.textContent), ['SARS-CoV-2 RNA: NOT DETECTED · 1 Dec 2026', 'Urine culture: No growth · 1 Dec 2026']);
-  assert.match(page.summary.all('.group')[0].textContent, /^Other results \(2\)/);
+  assert.match(otto.line('Blood culture'), /^Check Blood culture Staphylococcus aureus.*not judged/);
+  assert.match(page.line('HIV 1 Ab'), /^Check HIV 1 Ab Reactive/);
+  assert.deepEqual(page.summary.all('.entry:not([data-mark]) .amount').map((each) => each.wording), ['NOT DETECTED', 'No growth']);
 });
 
 test('units and micrograms of a dose are written in full', async () => {
@@ -190,25 +170,26 @@ test('units and micrograms of a dose are written in full', async () => {
 });
 
 test('a second current order of a substance has its own dose and notes', async () => {
-  assert.match(otto.line('Morphine 10 mg'), /also Morphine 30 mg extended release tablet: 30 mg, 2 × a day/);
+  assert.match(otto.line('Morphine 30 mg'), /release tablet 30 mg, 2 × a day.*also current: Morphine 10 mg/);
   const page = await pageOf([order({ dosageInstruction: [{ text: 'one' }] }), order({ authoredOn: '2026-11-30', dosageInstruction: [{ text: 'two' }], note: [{ text: 'at night' }] })]);
-  assert.match(page.line('Digoxin'), /also Digoxin: two · at night · 30 Nov 2026/);
+  assert.match(page.summary.wording, /Digoxin one.*Digoxin two 30 Nov 2026 North at night also current in another dose/);
 });
 
 const tagsOf = (page, section) => page.summary.all(`.warnings [data-section=${section}] li`).map((each) => each.textContent);
 
 test('the banner has allergies, alerts, forbidden medicines and the blood group', async () => {
   assert.deepEqual(['allergies', 'alerts', 'bloodGroup'].map((section) => tagsOf(otto, section)), [
-    ['Danger Penicillin: Anaphylaxis (severe) · high risk', 'Latex'],
-    ['Danger MRSA carrier: isolate', 'Danger Heparin · must NOT be given'], ['ABO and Rh group: O Rh negative'],
+    ['Danger Penicillin: Anaphylaxis (severe) · high risk', 'Latex', 'A denial that does not cover the other entries · North, 1 Jan 2015'],
+    ['Danger MRSA carrier: isolate', 'Danger Heparin · must NOT be given'], ['ABO and Rh group: O Rh negative · 1 May 2012 · North'],
   ]);
   const noResuscitation = { resourceType: 'Condition', code: { text: 'Do not resuscitate', coding: [{ code: 'Z66' }] } };
-  assert.deepEqual(tagsOf(await pageOf([noResuscitation]), 'alerts'), ['Danger Do not resuscitate']);
+  assert.deepEqual(tagsOf(await pageOf([noResuscitation]), 'alerts'), ['Danger Do not resuscitate: date not stated']);
 });
 
 test('of two different blood groups, the banner says both', async () => {
   const group = (valueString, effectiveDateTime) => result({ code: { text: 'Blood group' }, valueQuantity: undefined, valueString, effectiveDateTime });
-  assert.deepEqual(tagsOf(await pageOf([group('A+', '2012'), group('O-', '2020')]), 'bloodGroup'), ['Check Blood group: O- · before: A+ (2012, North)']);
+  assert.deepEqual(tagsOf(await pageOf([group('A+', '2012'), group('O-', '2020')]), 'bloodGroup'),
+    ['Check Blood group: O- · another result differs · 2020 · North', 'Check Blood group: A+ · another result differs · 2012 · North']);
 });
 
 test('an age is exact on both sides of a birthday, and is not guessed from a year', () => {
@@ -216,7 +197,7 @@ test('an age is exact on both sides of a birthday, and is not guessed from a yea
   assert.deepEqual(ages, ['71 years', '70 years', '23 months', '1 day', '60 days', '', '', '']);
 });
 
-const plotOf = (page, title) => page.summary.all('.entries > li').find((each) => each.all('.record')[0].textContent === `${title}:`).all('.sparkline')[0];
+const plotOf = (page, title) => page.summary.all('.entry').find((each) => each.all('.record')[0].textContent === title).all('.sparkline')[0];
 const placesOf = (plot) => {
   const [top, height] = ['y', 'height'].map((name) => Number(plot.all('rect')[0].getAttribute(name)));
   return plot.all('circle').map((dot) => Number(dot.getAttribute('cy'))).map((y) => (y < top ? 'above' : y > top + height ? 'below' : 'within'));
@@ -295,12 +276,12 @@ test('a result is compared with a therapeutic range, and with several ranges if 
 
 test('a result that nobody has judged does not look usual', async () => {
   const { summary } = await pageOf([result({ interpretation: [{ coding: [] }] })]);
-  assert.doesNotMatch(summary.textContent, /in the usual range/);
-  assert.ok(otto.summary.all('.stressed').some(({ textContent }) => textContent.includes('no usual range given')));
+  assert.doesNotMatch(summary.textContent, /in the usual range/i);
+  assert.match(otto.line('INR'), /7\.9 none given/);
 });
 
 test('a result names a newer one in another unit, and the time of an earlier one of its day', () => {
-  assert.match(otto.summary.textContent, /150 µmol\/L · high · [^·]+ · usual 60–110 · newer: 3\.4 mg\/dL/);
+  assert.match(otto.summary.wording, /150 µmol\/L high 60–110 .{0,30} newer: 3\.4 mg\/dL/);
   assert.match(otto.line('Troponin'), /up from <0\.004 \(24 Dec 2026, \d+:\d\d\)/);
 });
 

@@ -18,7 +18,8 @@ await loadWordsOf('chart');
 const CASES = JSON.parse(readFileSync(new URL('../../cases/summary.json', import.meta.url), 'utf8'));
 const MARKS = { danger: '!! ', abnormal: '! ', check: '? ', '': '' };
 const NOW = '2025-06-01T10:00:00Z';
-const said = ({ mark, title, value, notes }) => [`${MARKS[mark]}${title}${value ? `: ${value}` : ''}`, ...notes].join(' | ');
+const said = ({ mark, group, title, value, flag, range, notes }) =>
+  [`${group && `[${group}] `}${MARKS[mark]}${title}${value ? `: ${value}` : ''}`, flag, range && `range ${range}`, ...notes].filter(Boolean).join(' | ');
 const numbered = (records) => records.map((each, place) => ({ record: `r-${place}`, ...each }));
 const atNorth = (resources) => numbered(resources.map((resource) => ({ hospital: 'North', resource })));
 const linesOf = (...resources) => summarise(atNorth(resources), NOW).sections.flatMap(({ lines }) => lines.map(said));
@@ -56,7 +57,7 @@ const order = (text, more = {}) => ({ resourceType: 'MedicationRequest', status:
 
 test('records that a system calls all by one id are not versions of each other', () => {
   const allergy = (text, lastUpdated) => ({ resourceType: 'AllergyIntolerance', id: '1', meta: { lastUpdated }, code: { text } });
-  assert.deepEqual(linesOf(allergy('Latex', '2020-01-01'), allergy('Penicillin', '2021-01-01')), ['Penicillin', 'Latex']);
+  assert.deepEqual(linesOf(allergy('Latex', '2020-01-01'), allergy('Penicillin', '2021-01-01')), ['Latex', 'Penicillin']);
 });
 
 test('two vitamins and two medicines without a name are not merged', () => {
@@ -65,7 +66,7 @@ test('two vitamins and two medicines without a name are not merged', () => {
 
 test('a medicine is current on its last day, and until the last step of its dose has ended', () => {
   const steps = (...ends) => ({ dosageInstruction: ends.map((end) => ({ text: 'one', timing: { repeat: { boundsPeriod: { end } } } })) });
-  assert.deepEqual([['2025-06-01'], ['2025-05-10', '2025-06-10'], ['2025-05-10', '2025-05-31']].map((ends) => linesOf(order('Prednisolone', steps(...ends))).length), [1, 1, 0]);
+  assert.deepEqual([['2025-06-01'], ['2025-05-10', '2025-06-10'], ['2025-05-10', '2025-05-31']].map((ends) => linesOf(order('Prednisolone', steps(...ends)))[0].startsWith('[stopped]')), [false, false, true]);
 });
 
 test('a medicine that is a record of its own gives its name, also after a correction', () => {
@@ -133,7 +134,7 @@ test('the page names the hospital that did not answer, the one that refused, and
   const text = await textOfChart(new RecordFile(here, 'did:key:pia', purposeOf, { kinds, in_summary: 3 }));
 
   assert.match(text, /incomplete\.South.* did not answer\. Not opened: 1 allergy\..*Not opened from East.*: 1 diagnosis/);
-  assert.match(text, /Allergies1 record is not openedAlerts.*Current medicines.*Apixaban/);
+  assert.match(text, /Allergies incomplete: South.* does not answerAlerts.*Medicines.*Apixaban.*Problems incomplete: some of East.* are missing/s);
   assert.match(text, /Made from 1 record of North.* Not opened: .*Laboratory results \(900\)/);
   assert.doesNotMatch(text, /Nothing current/);
 });
@@ -155,7 +156,7 @@ test('records in FHIR XML are summarised like those in JSON', async () => {
     <doNotPerform value="true"/><medicationReference><reference value="#m"/></medicationReference></MedicationRequest>`;
   const text = await summaryOf(['allergy', Buffer.from(allergy, 'utf16le')], ['medication', medicine]);
 
-  assert.match(text, /Allergies.*Nüsse & Soja >1 g · high risk.*Current medicines.*Warfarin/);
+  assert.match(text, /Allergies.*Nüsse & Soja >1 g · high risk.*Medicines.*Warfarin/s);
   assert.doesNotMatch(text, /cannot read|dose not stated/);
 });
 
@@ -168,6 +169,6 @@ test('a scanned allergy pass is never taken for no allergy', async () => {
 test('German has words for every case, and its own numbers and dates', async () => {
   await loadWords('de', true);
   const text = JSON.stringify(CASES.map(({ records, now }) => summarise(numbered(records), now)));
-  assert.doesNotMatch(text, /chart\.|undefined|NaN|high risk|usual/);
-  assert.match(text, /6,1 mmol\/L.*Referenz 3,5–5,1.*gestiegen von 4,2 \(01\.05\.2024\)/);
+  assert.doesNotMatch(text, /chart\.|undefined|NaN|high risk|usual /);
+  assert.match(text, /6,1 mmol\/L.*gestiegen von 4,2 \(01\.05\.2024\).*3,5–5,1/);
 });

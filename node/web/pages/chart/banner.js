@@ -2,7 +2,8 @@
 import { nowS, post } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { html, omitted, render } from '../template.js';
-import { absenceOf, gapsOf, markOf, notesOf, opener, openLine, restOf } from './lines.js';
+import { dateOf, markOf, notesOf, opener, openLine, sourceOf } from './lines.js';
+import { absenceOf, gapsOf, restOf } from './sections.js';
 
 /** @typedef {import('./contents.js').Contents} Contents */
 /** @typedef {import('./contents.js').Line} Line */
@@ -48,19 +49,20 @@ export function details({ me, names }, patient) {
  * @param {Contents} contents
  * @param {Line} line
  */
-const tagOf = (contents, line, notes = line.notes) => html`<li class="tag" data-mark=${line.mark || omitted}>${markOf(line.mark)}<strong>${
+const tagOf = (contents, line, notes = [...line.notes, ...sourceOf(contents, line)]) => html`<li class=${line.isQuiet ? 'tag entry quiet' : 'tag entry'} data-mark=${line.mark || omitted}>${markOf(line.mark)}<strong>${
   opener(line.value ? `${line.title}:` : line.title, () => openLine(contents, line))}</strong>${line.value && ` ${line.value}`}${notesOf(line, notes)}</li>`;
 
 /**
  * @param {string} id
+ * @param {unknown} gaps
  * @param {unknown[]} tags
  * @param {unknown} more
  */
-const groupOf = (id, tags, more = omitted) => html`<section data-section=${id}><h2>${words(`chart.section.${id}`)}</h2>${
+const groupOf = (id, gaps, tags, more) => html`<section data-section=${id}><h2>${words(`chart.section.${id}`)}</h2>${gaps}${
   tags.length ? html`<ul>${tags}</ul>` : omitted}${more}</section>`;
 
 /**
- * Draw allergies, alerts and the blood group. Alerts include forbidden medicines, pregnancy and "do not resuscitate".
+ * Draw a stay that goes on, allergies, alerts and the blood group. Alerts include forbidden medicines, pregnancy and "do not resuscitate".
  * @param {Contents} contents
  * @param {HTMLElement} place
  */
@@ -69,10 +71,13 @@ export function drawWarnings(contents, place) {
   const others = ['medicines', 'problems'].flatMap((id) => contents.section(id).lines).filter(({ isWarning }) => isWarning);
   const alerts = [...flags.lines.map((line) => tagOf(contents, line)), ...others.map((line) => tagOf(contents, line, line.stressed))];
   const groups = contents.section('results').lines.filter(({ isBloodGroup }) => isBloodGroup);
+  const { stays } = contents.summary;
   render([
-    groupOf('allergies', allergies.lines.map((line) => tagOf(contents, line)), [gapsOf(contents, allergies), restOf(contents, allergies)]),
-    groupOf('alerts', alerts, [alerts.length ? omitted : absenceOf(contents, 'document'), restOf(contents, flags)]),
-    groupOf('bloodGroup', groups.map((line) => tagOf(contents, line, line.stressed)), groups.length ? omitted : absenceOf(contents, 'laboratory')),
+    stays.length ? html`<section id="stays"><ul>${stays.map((line) => tagOf(contents, line, line.notes))}</ul></section>` : omitted,
+    groupOf('allergies', gapsOf(contents, allergies), allergies.lines.map((line) => tagOf(contents, line)), restOf(contents, allergies)),
+    groupOf('alerts', gapsOf(contents, flags), alerts, [alerts.length || contents.lacks('alerts').reasons.length ? omitted : absenceOf(contents, 'document'), restOf(contents, flags)]),
+    groupOf('bloodGroup', omitted, groups.map((line) => tagOf(contents, line, [line.flag, ...line.stressed, dateOf(line), ...line.hospitals].filter(Boolean))),
+      groups.length ? omitted : absenceOf(contents, 'laboratory')),
   ], place);
   place.classList.toggle('long', (place.textContent ?? '').length > STAYING_LETTERS_MAX);
 }

@@ -1,14 +1,15 @@
 // A patient's chart: the summary, the timeline, a search, and all records by kind.
 // Records are opened only on demand, because each read is a line in the patient's trail.
 import { nowS } from '../../js/node.js';
-import { listed, words } from '../../words/words.js';
+import { listed, time, words } from '../../words/words.js';
 import { failures, recordSections } from '../record_list.js';
 import { html, omitted, render } from '../template.js';
 import { doing, troubleWords } from '../view.js';
 import { drawWarnings } from './banner.js';
 import { Contents } from './contents.js';
-import { absenceOf, linesOf, markOf, restOf, sectionOf } from './lines.js';
+import { linesOf, markOf } from './lines.js';
 import { matches } from './matches.js';
+import { absenceOf, restOf, sectionOf } from './sections.js';
 import { timeline } from './timeline.js';
 
 /** @typedef {import('./contents.js').RecordFile} RecordFile */
@@ -17,13 +18,18 @@ import { timeline } from './timeline.js';
 const VIEWS = ['summary', 'timeline', 'records'];
 // These are opened before all others. Alerts are filed as documents.
 const URGENT = ['allergy', 'medication', 'condition', 'device', 'document'];
-const COLUMNS = [['medicines'], ['results'], ['problems', 'procedures', 'immunisations'], ['notes']];
+const COLUMNS = [['medicines', 'problems'], ['results'], ['procedures', 'immunisations', 'notes']];
 const PLAIN_ORDER = ['alerts', 'allergies', 'results', 'medicines', 'problems', 'procedures', 'immunisations', 'notes'];
 /** @type {WeakMap<object, Set<string>>} For the records that somebody has opened: the patients whose chart they have opened. */
 const openCharts = new WeakMap();
 
 /** @param {string} className */
 const placeOf = (className) => Object.assign(document.createElement('div'), { className });
+
+/** Paper says how old it is. */
+function stampPrintout() {
+  for (const place of document.querySelectorAll('.printed')) place.textContent = words('chart.printed', { time: time(nowS() * 1000) });
+}
 
 export class Chart {
   place = Object.assign(placeOf('chart'), { id: 'chart' });
@@ -43,6 +49,7 @@ export class Chart {
    */
   constructor(file, { isPlain = false } = {}) {
     this.#file = file;
+    document.defaultView?.addEventListener('beforeprint', stampPrintout);
     this.#lists = recordSections(file);
     this.place.classList.add(isPlain ? 'plain' : 'dense');
     const current = () => new Contents(file, new Date(nowS() * 1000).toISOString(), isPlain);
@@ -116,7 +123,7 @@ export class Chart {
     const shown = !isStarted ? 'records' : query.trim() ? 'matches' : view;
     if (!contents.isPlain) drawWarnings(contents, this.warnings);
     this.place.setAttribute('aria-busy', String(isOpening));
-    render(html`${isStarted ? this.#toolbar(shown) : this.#invitation()}${
+    render(html`<p class="printed"></p>${isStarted ? this.#toolbar(shown) : this.#invitation()}${
       problem ? html`<p class="card alarm" role="alert">${problem}</p>` : omitted}${isStarted ? this.#troubles : omitted}${
       shown === 'summary' ? summaryOf(contents) : omitted}${
       shown === 'timeline' ? timeline(contents, years, (chosen) => this.#update({ years: chosen })) : omitted}${
@@ -145,7 +152,8 @@ export class Chart {
     return html`<div class="toolbar no-print"><div class="views">${VIEWS.map((view) =>
       html`<button data-view=${view} aria-pressed=${view === shown} @click=${() => this.#update({ view, query: '' })}>${words(`chart.view.${view}`)}</button>`)}</div>${
       this.#progress}${isOpening || isComplete ? omitted : this.#button()}<input type="search" id="search-records" autocomplete="off" spellcheck="false" maxlength="200"
-      aria-label=${words('matches.search')} placeholder=${words('matches.search')} .value=${query} @input=${search}></div>`;
+      aria-label=${words('matches.search')} placeholder=${words('matches.search')} .value=${query} @input=${search}><button id="print-chart"
+      @click=${() => print()}>${words('chart.print')}</button></div>`;
   }
 }
 
@@ -166,13 +174,13 @@ function summaryOf(contents) {
   // The banner has the blood group.
   const sections = (/** @type {string[]} */ ids) => ids.map((id) => contents.section(id))
     .map((section) => sectionOf(contents, { ...section, lines: section.lines.filter(({ isBloodGroup }) => isPlain || !isBloodGroup) }));
-  const [medicines, results, others, notes] = COLUMNS.map(sections);
+  const [medicines, results, others] = COLUMNS.map(sections);
   const unsummarised = letters ? html`<p id="not-summarised">${markOf('check')}${words('chart.notSummarised', { count: letters })}</p>` : omitted;
   if (isPlain) return html`${unsummarised}<div class="column">${sections(PLAIN_ORDER)}${sourcesOf(contents)}</div>`;
-  const passages = contents.section('allergies').lines.filter(({ passage, text }) => passage || text);
+  const passages = contents.section('allergies').lines.filter(({ passage }) => passage);
   const noResults = html`<section class="panel" data-section="results"><h2>${words('chart.section.results')}</h2>${absenceOf(contents, 'laboratory')}</section>`;
   return html`${unsummarised}${passages.length ? html`<section class="panel" id="allergy-texts"><h2>${words('chart.allergyTexts')}</h2>${linesOf(contents, passages, 'allergies')}</section>` : omitted
-  }<div class="columns">${[medicines, results.includes(omitted) ? noResults : results, [others, sourcesOf(contents)], notes].map((each) => html`<div class="column">${each}</div>`)}</div>`;
+  }<div class="columns">${[medicines, results.includes(omitted) ? noResults : results, [others, sourcesOf(contents)]].map((each) => html`<div class="column">${each}</div>`)}</div>`;
 }
 
 /**

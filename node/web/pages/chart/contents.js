@@ -1,7 +1,10 @@
 // What the chart knows of a patient's file at one moment: the summary of the opened records, and what it lacks.
+import { listed, words } from '../../words/words.js';
+import { concerns } from '../gaps.js';
 import { entriesOf } from '../summary/contents.js';
-import { finder } from '../summary/entries.js';
+import { finder, grouped, unique } from '../summary/entries.js';
 import { eventsOf } from '../summary/events.js';
+import { MEDICINES } from '../summary/medicines.js';
 import { summarise } from '../summary/summary.js';
 import { searchIn } from '../summary/text_search.js';
 import { rowsOf } from '../record_rows.js';
@@ -17,6 +20,16 @@ import { rowsOf } from '../record_rows.js';
  */
 
 const LETTERS = ['note', 'document'];
+/** @type {Record<string, { categories: string[], types: string[] }>} The records that decide whether a section is complete. */
+const SOURCES = {
+  allergies: { categories: ['allergy'], types: ['AllergyIntolerance'] },
+  medicines: { categories: ['medication'], types: MEDICINES },
+  problems: { categories: ['condition'], types: ['Condition'] },
+  results: { categories: ['laboratory', 'vital-signs', 'imaging'], types: ['Observation', 'DiagnosticReport'] },
+  alerts: { categories: ['document'], types: ['Flag'] },
+};
+/** @type {Record<string, string>} */
+const CAUSES = { unreachable: 'chart.why.silent', 'custodian.unreachable': 'chart.why.silent', copying: 'chart.why.copying', outdated: 'chart.why.outdated' };
 
 export class Contents {
   /** @type {import('../summary/contents.js').Entry[] | undefined} */
@@ -36,16 +49,48 @@ export class Contents {
     /** @type {(import('../summary/contents.js').OpenRecord & { category: string })[]} */
     this.records = file.contents(file.opened);
     this.hospitals = [...new Set(this.records.map(({ hospital }) => hospital))];
-    /** @type {{ warning: string, documents: { category: string }[], sections: Section[] }} */
+    /** @type {{ warning: string, stays: Line[], documents: { category: string }[], sections: Section[] }} */
     this.summary = summarise(this.records, now);
   }
 
   /**
+   * A denial such as "no known allergy" loses its reassuring words while the section has a gap, or other lines.
    * @param {string} id
    * @returns {Section}
    */
   section(id) {
-    return this.summary.sections.find((each) => each.id === id) ?? { id, lines: [], leftOut: [] };
+    const section = this.summary.sections.find((each) => each.id === id) ?? { id, lines: [], leftOut: [] };
+    const { reasons, unread } = this.lacks(id);
+    const hasGap = reasons.length > 0 || unread > 0;
+    if (!hasGap && section.lines.every(({ isDenial, isQuiet, passage }) => isDenial || isQuiet || passage !== undefined)) return section;
+    const title = words(hasGap ? 'chart.denialWithGap' : 'chart.denialContradicted');
+    return { ...section, lines: section.lines.map((line) => (line.isDenial ? { ...line, title, isQuiet: true } : line)) };
+  }
+
+  /**
+   * Say why a section may lack facts, and count its open records that the summary cannot read, such as a scanned allergy pass.
+   * @param {string} id
+   */
+  lacks(id) {
+    const { categories = [], types = [] } = SOURCES[id] ?? {};
+    const { here, listed: known, failed, overview } = this.file;
+    /** @type {import('../gaps.js').Gap[]} */
+    const gaps = overview.incomplete ?? [];
+    const refused = [...failed].map(([record, { code }]) => ({ ...known.get(record), cause: code })).filter(({ category }) => categories.includes(category));
+    const causes = [...refused.map(({ custodian, cause }) => ({ member: custodian, cause })), ...gaps.filter((gap) => types.some((type) => concerns(gap, type)))];
+    /** @type {[string, { member: string }[]][]} */
+    const byCause = [...grouped(causes, (/** @type {{ cause: string }} */ { cause }) => CAUSES[cause] ?? 'chart.why.missing')];
+    // Most documents are letters, which have a count of their own.
+    const isOwn = id !== 'alerts';
+    const unopened = isOwn ? this.unopened(...categories) - this.paperwork(...categories) - refused.length : 0;
+    const reasons = byCause.map(([key, same]) => {
+      const hospitals = unique(same.map(({ member }) => here.names.hospital(member))).sort();
+      return words(key, { hospitals: listed(hospitals), count: hospitals.length });
+    }).sort();
+    return {
+      reasons: unopened > 0 ? [...reasons, words('chart.unopened', { count: unopened })] : reasons,
+      unread: isOwn ? this.summary.documents.filter(({ category }) => category === categories[0]).length : 0, category: categories[0],
+    };
   }
 
   /**
@@ -63,14 +108,6 @@ export class Contents {
    */
   paperwork(...categories) {
     return categories.reduce((sum, category) => sum + Math.min(this.file.paperwork.get(category) ?? 0, this.unopened(category)), 0);
-  }
-
-  /**
-   * Count the open records of a category that the summary cannot read, such as a scanned allergy pass.
-   * @param {string} category
-   */
-  unread(category) {
-    return this.summary.documents.filter((each) => each.category === category).length;
   }
 
   /** How many letters and scans may say more than the summary, opened or not. */

@@ -1,17 +1,15 @@
-// A section of the chart and its lines. A line's title opens all that is behind it.
-import { hasWords, stated, words } from '../../words/words.js';
+// The lines of the chart. A line's title opens all that is behind it.
+import { words } from '../../words/words.js';
+import { dayWords } from '../summary/entries.js';
 import { momentWords } from '../summary/timing.js';
 import { html, omitted } from '../template.js';
 import { ask } from '../view.js';
 import { wholeRecords } from '../whole_record.js';
-import { fullPlots, sparkline } from './plots.js';
+import { fullPlots } from './plots.js';
 
 /** @typedef {import('./contents.js').Contents} Contents */
 /** @typedef {import('./contents.js').Line} Line */
-/** @typedef {import('./contents.js').Section} Section */
 
-/** @type {Record<string, string>} The category that decides whether a section is complete. */
-const CATEGORY_OF = { allergies: 'allergy', medicines: 'medication', problems: 'condition' };
 /** @type {Record<string, string>} */
 const MARKS = { danger: 'chart.danger', abnormal: 'chart.abnormal', check: 'chart.check' };
 const CLAUSE_MAX = 24;
@@ -47,7 +45,7 @@ export const opener = (title, open) => html`<button class="record" aria-haspopup
 export const recordOpener = ({ file }, title, records) => opener(title, () => ask(title, wholeRecords(file, records)));
 
 /** @param {Line} line */
-const dateOf = ({ moment, when }) => momentWords(moment) || (when && stated(when));
+export const dateOf = ({ date, moment, when }) => date || momentWords(moment) || dayWords(when);
 
 /**
  * @param {Contents} contents
@@ -56,7 +54,7 @@ const dateOf = ({ moment, when }) => momentWords(moment) || (when && stated(when
 export function openLine({ file }, line) {
   const history = line.history?.();
   const records = [...new Set([...line.records, ...(history ?? []).flatMap((/** @type {Line} */ { points }) => points.map((/** @type {Line} */ { record }) => record))])];
-  ask(line.title, html`<p>${[line.value, ...line.notes, dateOf(line), ...line.hospitals].filter(Boolean).join(' · ')}</p>`,
+  ask(line.title, html`<p>${[line.value, line.flag, line.range && words('chart.usual', { range: line.range }), ...line.notes, dateOf(line), ...line.hospitals].filter(Boolean).join(' · ')}</p>`,
     history && fullPlots(history), history && html`<h3>${words('chart.wholeRecords')}</h3>`, wholeRecords(file, records, !history));
 }
 
@@ -68,7 +66,7 @@ export const markOf = (mark, isPlain = false) =>
  * A short text is never split, so that "2 × a day" cannot lose its number, nor a date its month.
  * @param {string} text
  */
-const unbroken = (text) => (text.trim() && text.length <= CLAUSE_MAX ? html`<span class="whole">${text}</span>` : text);
+export const unbroken = (text) => (text.trim() && text.length <= CLAUSE_MAX ? html`<span class="whole">${text}</span>` : text);
 
 /**
  * @param {Line} line
@@ -77,60 +75,38 @@ const unbroken = (text) => (text.trim() && text.length <= CLAUSE_MAX ? html`<spa
 export const notesOf = ({ stressed }, notes) => notes.map((note) => html`<span class=${stressed.includes(note) ? 'stressed' : 'note'}>${DOT}${unbroken(note)}</span>`);
 
 /**
- * Each step of a dosage begins a line.
- * @param {string} text
+ * @param {Contents} contents
+ * @param {Line} line
  */
-const clausesOf = (text) => text.split(/(?<=;) /).map((step, place) => html`${place ? html` <br>` : omitted}${
-  step.split(/((?<=,) (?!\d{4}\b)|(?<=\d{4}) )/).map(unbroken)}`);
+export function titleOf(contents, line) {
+  const plain = contents.isPlain && plainName(line);
+  return html`<strong>${opener(plain ? `${plain} (${line.title})` : line.title, () => openLine(contents, line))}</strong>`;
+}
+
+/**
+ * The hospitals of a line. If the chart has only one, its sources name that. A denial names its own.
+ * @param {Contents} contents
+ * @param {Line} line
+ */
+export const sourceOf = (contents, { hospitals, isDenial }) => (contents.hospitals.length > 1 && !isDenial ? [hospitals.join(', ')] : []);
 
 /**
  * The title and the value, then what must not be missed, and then the other notes with date and hospital.
  * @param {Contents} contents
  * @param {Line} line
- * @param {boolean} isDated
- */
-function textOf(contents, line, isDated) {
-  const { title, value, hospitals, stressed, folded, beside } = line;
-  const plain = contents.isPlain && plainName(line);
-  /** @type {string[]} */
-  const notes = line.notes.filter((/** @type {string} */ note) => note !== beside?.note && note !== words('chart.by', { who: hospitals[0] }));
-  // The sources name the hospital if there is only one.
-  const [date, source] = [dateOf(line), contents.hospitals.length > 1 && hospitals.join(', ')];
-  const soft = [line.moment && date, ...notes.filter((note) => !stressed.includes(note)), !line.moment && date, source].filter(Boolean);
-  const isFolded = (/** @type {string} */ text) => folded.includes(text) || (text === date && !isDated);
-  const softly = [...soft.filter((text) => !isFolded(text)), ...soft.filter(isFolded)]
-    .map((text, place) => html`<span class=${isFolded(text) ? 'folded' : ''}><span class=${place ? '' : 'joint'}>${DOT}</span>${unbroken(text)}</span>`);
-  const name = html`${plain ? `${plain} (${title})` : title}${value ? html`<span class="colon">:</span>` : omitted}`;
-  return html`<strong>${opener(name, () => openLine(contents, line))}</strong>${
-    value ? html` <span class="amount">${clausesOf(value)}</span>` : omitted}${
-    notesOf(line, notes.filter((note) => stressed.includes(note)))}<span class="note about">${softly}</span>`;
-}
-
-/**
- * @param {Contents} contents
- * @param {Line} line
  * @param {string} section
- * @returns {unknown}
  */
 function lineOf(contents, line, section) {
-  if (line.parts) return groupOf(contents, line, section);
-  const { mark, text, passage, series, beside } = line;
-  const isDated = Boolean(passage || text) || !UNDATED.includes(section);
-  return html`<li data-mark=${mark || omitted}><div>${markOf(mark, contents.isPlain)}${textOf(contents, line, isDated)}${
-    beside?.lines.map((/** @type {Line} */ each) => html`<p><span class="stressed">${words('chart.also')}</span> ${textOf(contents, each, each.isDated)}</p>`)}${
+  const { mark, value, text, passage, stressed, hospitals, isDenial } = line;
+  /** @type {string[]} */
+  const notes = line.notes.filter((/** @type {string} */ note) => note !== words('chart.by', { who: hospitals[0] }));
+  const date = !isDenial && (passage !== undefined || !UNDATED.includes(section)) ? [dateOf(line)] : [];
+  return html`<li class="entry" data-mark=${mark || omitted}>${markOf(mark, contents.isPlain)}${titleOf(contents, line)}${
+    value ? html` <span class="amount">${unbroken(value)}</span>` : omitted}${
+    notesOf(line, [...notes.filter((note) => stressed.includes(note)), ...notes.filter((note) => !stressed.includes(note)), ...date, ...sourceOf(contents, line)])}${
     passage ? html`<p class="written">${passage}</p>` : omitted}${
-    text ? html`<details><summary>${words('records.read')}</summary><p class="written">${text}</p></details>` : omitted}</div>${
-    series ? sparkline(series, () => openLine(contents, line)) : omitted}</li>`;
+    text ? html`<details><summary>${words('records.read')}</summary><p class="written">${text}</p></details>` : omitted}</li>`;
 }
-
-/**
- * Results that no hospital has marked. Those in their usual range are folded for a clinician.
- * @param {Contents} contents
- * @param {Line} line
- * @param {string} section
- */
-const groupOf = (contents, { title, parts, isUsual }, section) => html`<li class="group"><details ?open=${!isUsual || contents.isPlain}><summary>${
-  title} (${parts.length})</summary>${isUsual ? omitted : html`<p class="note">${words('chart.unmarked')}</p>`}${linesOf(contents, parts, section)}</details></li>`;
 
 /**
  * @param {Contents} contents
@@ -139,51 +115,3 @@ const groupOf = (contents, { title, parts, isUsual }, section) => html`<li class
  */
 export const linesOf = (contents, lines, section) =>
   (lines.length ? html`<ul class="entries">${lines.map((line) => lineOf(contents, line, section))}</ul>` : omitted);
-
-/**
- * What keeps a section from being complete.
- * @param {Contents} contents
- * @param {Section} section
- */
-export function gapsOf(contents, { id, isUnknown }) {
-  const kind = CATEGORY_OF[id];
-  const [unopened, unread] = kind ? [contents.unopened(kind), contents.unread(kind)] : [0, 0];
-  return [
-    unopened ? html`<p><span class="mark">${words('chart.unopened', { count: unopened })}</span></p>` : omitted,
-    unread ? html`<p>${markOf('check')}${words('chart.unread', { count: unread, kind: words(`kind.${kind}`) })}</p>` : omitted,
-    isUnknown && !unopened && !unread ? html`<p class="note">${words('chart.unknown')}</p>` : omitted,
-  ];
-}
-
-/**
- * Says that nothing was found in the records of a category, that none of them is open, or that the reader has none.
- * @param {Contents} contents
- * @param {string} category
- */
-export function absenceOf(contents, category) {
-  const [isOpen, isClosed] = [contents.records.some((each) => each.category === category), contents.unopened(category) > contents.paperwork(category)];
-  return html`<p class="note">${words(isOpen ? 'banner.none' : isClosed ? 'banner.notOpened' : 'banner.unknown')}</p>`;
-}
-
-/**
- * The records of a section that have no line, by reason.
- * @param {Contents} contents
- * @param {Section} section
- */
-export function restOf(contents, { leftOut }) {
-  if (!leftOut.length) return omitted;
-  const counts = leftOut.map(({ why, records }) => `${why} (${records.length})`).join(', ');
-  return html`<details class="rest"><summary>${words('chart.rest', { counts })}</summary>${leftOut.map(({ why, named }) => html`<p class="note">${why}: ${
-    named.map(({ name, records }, place) => [place ? '; ' : '', recordOpener(contents, name || words('chart.records', { count: records.length }), records)])}</p>`)}</details>`;
-}
-
-/**
- * @param {Contents} contents
- * @param {Section} section
- */
-export function sectionOf(contents, section) {
-  const { id, lines, leftOut, isUnknown } = section;
-  if (!lines.length && !leftOut.length && !isUnknown) return omitted;
-  const title = words(contents.isPlain && hasWords(`plain.section.${id}`) ? `plain.section.${id}` : `chart.section.${id}`);
-  return html`<section class="panel" data-section=${id}><h2>${title}</h2>${gapsOf(contents, section)}${linesOf(contents, lines, id)}${restOf(contents, section)}</section>`;
-}

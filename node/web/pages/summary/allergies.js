@@ -1,35 +1,34 @@
 // Allergies and intolerances: the highest risk first, past ones last.
 import { words } from '../../words/words.js';
-import { alike, dayAndHospital, hasCode, isRefuted, isWithdrawn, keysOf, line, list, named, notesOf, Section, string, unique } from './entries.js';
+import { denialLines, isDenial } from './denials.js';
+import {
+  aboutOther, alike, dayAndHospital, hasCode, isRefuted, isWithdrawn, line, list, named, notesOf, relating, Section, specificCodes, string, unique,
+} from './entries.js';
 
-const NONE_KNOWN = ['716186003', '409137002', '428607008', '429625007', '1003774007', 'no-known-allergies',
-  'no-known-medication-allergies', 'no-known-environmental-allergies', 'no-known-food-allergies'];
 const NOT_ASKED = ['no-allergy-info', '1631000175102'];
 const PAST_RANK = 10;
 
 const allergen = (name) => name.toLowerCase().replace(/^(allergy|intolerance|hypersensitivity|allergic reaction) (to|caused by) /, '')
   .replace(/^allergie gegen /, '').replace(/[ -]?(allergy|allergie|intolerance|hypersensitivity)$/, '').replace(/s$/, '');
 const endOf = ({ resource }) => ['resolved', 'inactive'].find((code) => hasCode(resource.clinicalStatus, code));
-const nameOf = ({ resource }) => named(resource.code);
-const saysNone = ({ resource }) => hasCode(resource.code, ...NONE_KNOWN);
+const saysNone = ({ resource }) => isDenial(resource.code) && !list(resource.reaction).some((each) => named(each?.substance));
+const isNotAsked = ({ resource }) => hasCode(resource.code, ...NOT_ASKED);
 
 export function allergies(entries) {
   const section = new Section('allergies');
-  const all = section.without('chart.left.notAsked', section.valid(entries), ({ resource }) => hasCode(resource.code, ...NOT_ASKED));
-  for (const same of alike(all.filter((each) => !saysNone(each)), (each) => keysOf(each.resource.code, allergen(nameOf(each))))) {
-    if (same.every(isRefuted)) section.leave('chart.left.refuted', same, nameOf(same[0]));
-    else section.lines.push(allergyLine(same));
-  }
-  const contradicted = contradictedAmong(all);
-  const none = section.without('chart.left.noAllergy', all.filter(saysNone), (each) => contradicted.includes(each) || isRefuted(each) || endOf(each));
-  for (const same of alike(none, (each) => [nameOf(each)])) section.lines.push(line(same, { title: nameOf(same[0]) }));
+  const all = section.valid(entries).map((entry) => ({ ...entry, ...allergyFacts([entry.resource]) }));
+  const related = relating(all, ({ resource, title }) => [...specificCodes(resource.code), allergen(title)]);
+  const standing = section.without('chart.left.refuted', all, isRefuted, ({ title }) => title);
+  section.lines.push(...denialLines(section.without('chart.left.over', standing.filter(saysNone), endOf)));
+  const wordsOf = (entry) => [entry.title, entry.signs, entry.isHigh, remarksOf(entry)];
+  for (const same of alike(standing.filter((each) => !saysNone(each)), wordsOf)) section.lines.push(allergyLine(same, unique(same.flatMap(related))));
   return section.done();
 }
 
 /** The entries that say "no known allergy" although another one names a current allergy. */
 export function contradictedAmong(entries) {
   const valid = entries.filter((each) => each.type === 'AllergyIntolerance' && !isWithdrawn(each) && !isRefuted(each) && !endOf(each));
-  return valid.some((each) => !saysNone(each) && !hasCode(each.resource.code, ...NOT_ASKED)) ? valid.filter(saysNone) : [];
+  return valid.some((each) => !saysNone(each) && !isNotAsked(each)) ? valid.filter(saysNone) : [];
 }
 
 /** What some resources say about one allergy. */
@@ -47,25 +46,24 @@ export function allergyFacts(said) {
   };
 }
 
-function allergyLine(same) {
-  const refuted = same.find(isRefuted);
-  const standing = same.filter((entry) => !isRefuted(entry));
-  const current = standing.filter((entry) => !endOf(entry));
-  const isCurrent = current.length > 0;
-  const said = (isCurrent ? current : standing).map(({ resource }) => resource);
-  const { title, signs, isHigh } = allergyFacts(said);
-  const isMedicine = said.some(({ category }) => list(category).some((kind) => ['medication', 'biologic'].includes(kind)));
+const remarksOf = (entry) => unique([
+  endOf(entry) ? words('chart.pastAllergy', { status: words(`chart.${endOf(entry)}`) }) : entry.isHigh && words('chart.highRisk'),
+  isNotAsked(entry) ? words('chart.notAsked') : hasCode(entry.resource.verificationStatus, 'unconfirmed') && words('chart.unconfirmed'),
+  entry.resource.type === 'intolerance' && words('chart.intolerance'), ...notesOf(entry.resource).filter((note) => !entry.signs.includes(note)),
+]);
+
+function allergyLine(same, related) {
+  const [entry] = same;
+  const { title, signs, isHigh } = entry;
+  const isCurrent = !endOf(entry) && !isNotAsked(entry);
+  const doubts = related.filter(isRefuted).map((other) => aboutOther(entry, other, words('chart.refutedAt', dayAndHospital(other))));
+  const isMedicine = same.some(({ resource }) => list(resource.category).some((kind) => ['medication', 'biologic'].includes(kind)));
   return line(same, {
     rank: (isCurrent ? 0 : PAST_RANK) + (isHigh ? 0 : 2) + (isMedicine ? 0 : 1),
     title,
     value: signs,
-    mark: !isCurrent ? '' : isHigh ? 'danger' : refuted ? 'check' : '',
-    notes: [
-      isCurrent ? isHigh && words('chart.highRisk') : words('chart.pastAllergy', { status: words(`chart.${endOf(standing[0])}`) }),
-      said.every(({ verificationStatus }) => hasCode(verificationStatus, 'unconfirmed')) && words('chart.unconfirmed'),
-      said.every(({ type }) => type === 'intolerance') && words('chart.intolerance'),
-      isCurrent && standing.length > current.length && words('chart.overElsewhere'),
-      refuted && words('chart.refutedAt', dayAndHospital(refuted)), ...said.flatMap(notesOf),
-    ],
+    isQuiet: !isCurrent,
+    mark: !isCurrent ? '' : isHigh ? 'danger' : doubts.length ? 'check' : '',
+    notes: [...remarksOf(entry), ...doubts],
   });
 }

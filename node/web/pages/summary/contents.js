@@ -2,6 +2,7 @@
 import { fromBase64 } from '../../js/bytes.js';
 import { attachmentsOf } from '../../js/fhir.js';
 import { resourceShown } from '../../js/fhir_xml.js';
+import { dated } from './dates.js';
 import { dosageOf } from './dosage.js';
 import { list, momentOf, string, unique } from './entries.js';
 import { unknownModifiers } from './modifiers.js';
@@ -16,7 +17,7 @@ import { unknownModifiers } from './modifiers.js';
  */
 /**
  * `modifiers` are unknown elements that may change the whole meaning. `unknown` also has those of the dosage.
- * @typedef {OpenRecord & {resource: Fhir, fullUrl: string, type: string, when: string, modifiers: string[], unknown: string[]}} Entry
+ * @typedef {OpenRecord & import('./dates.js').Dated & {resource: Fhir, fullUrl: string, type: string, now: string, modifiers: string[], unknown: string[]}} Entry
  */
 
 const DEPTH_MAX = 4;
@@ -54,6 +55,6 @@ function resourcesIn(resource, fullUrl, inherited, depth = 0) {
  * @returns {Entry[]}
  */
 export const entriesOf = (records, now) => records.flatMap((record) => resourcesIn(record.resource ?? {}, '', []).map((found) => ({
-  ...record, ...found, type: string(found.resource.resourceType), when: momentOf(found.resource),
+  ...record, ...found, type: string(found.resource.resourceType), now, ...dated(momentOf(found.resource), now),
   unknown: unique([...found.modifiers, ...dosageOf(found.resource, now).unknown]),
 })));

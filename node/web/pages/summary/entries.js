@@ -2,10 +2,12 @@
 // Files come from many systems, so nothing here relies on a field being there, or of its kind.
 import { list, readable } from '../../js/fhir.js';
 import { hasWords, stated, words } from '../../words/words.js';
+import { newestFirst } from './dates.js';
 
 export { list };
 const UNCLEAR_RANK = 20;
-const YEAR_MS = 365.25 * 24 * 3600 * 1000;
+// These say that something has no code, or only of which kind it is: "drug allergy", "degraded drug allergy", "vital signs".
+const GENERAL = /^(UNK|OTH|NI|NA|NAV|ASKU|NASK|UNC|MSK|unknown|other|unsupported|not-applicable|as-text|416098002|414285001|419199007|419511003|418038007|420134006|105590001|261665006|74964007|1964[0-9]1000000[0-9]{3}|8716-3|19146-0)$/i;
 
 export const string = (value) => (typeof value === 'string' ? value.trim() : '');
 // JavaScript takes null and "" for 0, and no result may come of nothing.
@@ -14,8 +16,7 @@ export const isNumber = (value) => Number.isFinite(numeric(value));
 export const unique = (values) => [...new Set(values.filter(Boolean))];
 export const day = (moment) => string(moment).slice(0, 10);
 export const instant = (moment) => Date.parse(string(moment)) || 0;
-export const yearsBetween = (earlier, later) => (instant(later) - instant(earlier)) / YEAR_MS;
-export const dayWords = (moment) => (day(moment) ? stated(day(moment)) : words('chart.undated'));
+export const dayWords = (moment) => (day(moment) ? stated(string(moment)) : words('chart.undated'));
 /** The places of a sentence such as "stopped {day} at {hospital}". */
 export const dayAndHospital = (entry, when = entry.when) => ({ day: dayWords(when), hospital: entry.hospital });
 
@@ -29,21 +30,22 @@ const TAGS = ['disorder', 'finding', 'situation', 'person', 'procedure', 'regime
   'physical object', 'qualifier value', 'medicinal product', 'clinical drug', 'occupation', 'social concept'];
 export const TAG = new RegExp(` \\((${TAGS.join('|')})\\)$`);
 export const named = (concept) => rawName(concept).replace(TAG, '');
-/** Two concepts are the same if they share one of these: a code, or the name. */
-export const keysOf = (concept, name = named(concept).toLowerCase()) =>
-  [...codings(concept).filter(({ code }) => string(code)).map(({ system, code }) => `${string(system)}|${code}`), name];
+/** The codes that say what something is, each as `system|code`. */
+export const specificCodes = (concept) => unique(codings(concept).filter(({ system, code }) => string(code) && !GENERAL.test(code) && !/NullFlavor|data-absent-reason/i.test(string(system)))
+  .map(({ system, code }) => `${string(system)}|${code}`)).sort();
 
 export const momentOf = (resource) => [resource.effectiveDateTime, resource.effectiveInstant, resource.effectivePeriod?.start,
   resource.occurrenceDateTime, resource.performedDateTime, resource.performedPeriod?.start, resource.authoredOn,
   resource.whenHandedOver, resource.dateAsserted, resource.recordedDate, resource.onsetDateTime, resource.onsetPeriod?.start,
-  resource.date, resource.context?.period?.start, resource.period?.start, resource.issued, resource.meta?.lastUpdated]
+  resource.date, resource.context?.period?.start, resource.period?.start, resource.issued]
   .map(string).find(Boolean) ?? '';
 
 export const statusWords = (status) => (hasWords(`status.${status}`) ? words(`status.${status}`) : string(status));
 /** What people wrote beside the codes. */
 export const notesOf = (resource) => unique([
   ...[resource, ...list(resource.reaction)].flatMap((each) => list(each?.note)).map((note) => string(note) || string(note?.text)),
-  ...list(resource.reaction).map((each) => string(each?.description)), string(resource.comment), ...list(resource.statusReason).map(named),
+  ...list(resource.reaction).map((each) => string(each?.description)), string(resource.comment),
+  ...list(resource.statusReason ?? resource.statusReasonCodeableConcept).map(named),
 ]);
 /** The sentence for a line whose entries have elements that the page does not understand; else empty. */
 export function unknownWords(entries) {
@@ -51,25 +53,20 @@ export function unknownWords(entries) {
   return names.length ? words('chart.notUnderstood', { names: names.join(', ') }) : '';
 }
 
-export const newestFirst = (a, b) => instant(b.when) - instant(a.when);
+const inOrderOfAge = (a, b) => newestFirst(a, b) || a.record.localeCompare(b.record);
 
-/** Group the entries that share a key, directly or through others. Each group has its newest entry first. */
-export function alike(entries, keys) {
-  const leaders = entries.map((_, place) => place);
-  function leaderOf(start) {
-    let place = start;
-    while (leaders[place] !== place) [leaders[place], place] = [leaders[leaders[place]], leaders[place]];
-    return place;
-  }
-  const first = new Map();
-  for (const [place, entry] of entries.entries()) {
-    for (const key of keys(entry).filter(Boolean)) {
-      if (first.has(key)) leaders[leaderOf(place)] = leaderOf(first.get(key));
-      else first.set(key, place);
-    }
-  }
-  return [...grouped(entries, (_, place) => leaderOf(place)).values()].map((group) => group.sort(newestFirst));
+/** Group the entries that read the same, the newest first. `wordsOf` returns all that their line says, so none of them hides another. */
+export const alike = (entries, wordsOf) =>
+  [...grouped(entries, (entry) => JSON.stringify([wordsOf(entry), entry.unknown, entry.isFuture])).values()].map((same) => same.sort(inOrderOfAge));
+
+/** Return a function that finds the entries which share a key with one. That is a guess, so it may only add a warning to a line. */
+export function relating(entries, keysOf) {
+  const byKey = grouped(entries.flatMap((entry) => unique(keysOf(entry)).map((key) => ({ key, entry }))), ({ key }) => key);
+  return (one) => unique(keysOf(one).flatMap((key) => byKey.get(key) ?? []).map(({ entry }) => entry)).sort(inOrderOfAge);
 }
+
+/** A sentence about a related entry, with that entry's name if the line has another. */
+export const aboutOther = (own, other, sentence) => (other.title.toLowerCase() === own.title.toLowerCase() ? sentence : `${other.title}: ${sentence}`);
 
 export function grouped(items, keyOf) {
   const groups = new Map();
@@ -86,15 +83,17 @@ export const isWithdrawn = ({ resource }) =>
 export const isRefuted = ({ resource }) => hasCode(resource.verificationStatus, 'refuted');
 
 /**
- * A line about some entries. `mark` is `danger`, `abnormal`, `check` or empty; lines with a lower `rank` come first.
- * Some of its notes may be `stressed`, and some `folded` where room is short.
+ * A line about entries that read the same. `mark` is `danger`, `abnormal`, `check` or empty; lines with a lower `rank` come first.
+ * Some of its notes may be `stressed`, and some `folded` on the screen. A line with a `group` stands under that heading.
+ * @type {(entries: Record<string, any>[], about: Record<string, any>) => Record<string, any>}
  */
 export function line(entries, { notes = [], mark = '', stressed = [], ...about }) {
-  const unknown = unknownWords(entries);
+  const [{ when, at, isFuture }] = entries;
+  const doubts = [isFuture && words('chart.future'), unknownWords(entries)].filter(Boolean);
   return {
-    rank: 0, value: '', mark: mark || (unknown && 'check'), when: day(entries[0].when), notes: unique([...notes, unknown]), isUnclear: Boolean(unknown),
-    stressed: unique([...stressed, unknown]), folded: [],
-    hospitals: unique(entries.map(({ hospital }) => hospital)), records: unique(entries.map(({ record }) => record)), ...about,
+    rank: 0, value: '', group: '', mark: mark || (doubts.length ? 'check' : ''), when, at, notes: unique([...notes, ...doubts]),
+    stressed: unique([...stressed.filter((each) => notes.includes(each)), ...doubts]), folded: [],
+    hospitals: unique(entries.map(({ hospital }) => hospital)).sort(), records: unique(entries.map(({ record }) => record)), ...about,
   };
 }
 
@@ -107,7 +106,7 @@ export class Section {
     this.id = id;
   }
 
-  /** Count entries instead of showing them. `why` is the key of the words for the reason. */
+  /** Fold entries that their source calls ended, refuted or wrong. `why` is the key of the words for the reason. */
   leave(why, entries, name = '') {
     for (const entry of list(entries)) {
       // The unknown modifier may undo the reason to leave it out.
@@ -126,24 +125,17 @@ export class Section {
     return this.without('chart.left.withdrawn', entries, isWithdrawn);
   }
 
-  /** Show the first `most` of some lines that are not too old, and count the others. */
-  showSome(lines, most, why, isOld = () => false) {
-    for (const [place, each] of [...lines].sort(inOrder).entries()) {
-      if (each.isUnclear || (place < most && !isOld(each))) this.lines.push(each);
-      else this.leave(why, each.records.map((record) => ({ record })), each.title);
-    }
-  }
-
-  done() {
+  done(order = newestFirst) {
     const recordsOf = (left) => unique(left.map(({ record }) => record));
-    const leftOut = [...grouped(this.#left, ({ why }) => why)].map(([why, left]) => ({
+    const leftOut = [...grouped(this.#left, ({ why }) => why)].sort(([a], [b]) => a.localeCompare(b)).map(([why, left]) => ({
       why: words(why), records: recordsOf(left), named: [...grouped(left, ({ name }) => name)].map(([name, same]) => ({ name, records: recordsOf(same) })),
     }));
-    return { id: this.id, lines: this.lines.sort(inOrder), leftOut };
+    return { id: this.id, lines: this.lines.sort((a, b) => a.rank - b.rank || order(a, b) || textOf(a).localeCompare(textOf(b))), leftOut };
   }
 }
 
-const inOrder = (a, b) => a.rank - b.rank || newestFirst(a, b) || a.title.localeCompare(b.title);
+// It decides the order of lines that are otherwise equal, so that the order of arrival does not.
+const textOf = ({ title, value, hospitals, notes, range }) => [title, value, hospitals, notes, range].join(' ');
 
 /** Return a function that follows a reference of an entry. "Practitioner/1" is somebody else at the next hospital. */
 export function finder(entries) {

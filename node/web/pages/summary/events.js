@@ -1,8 +1,9 @@
 // Stays, operations and letters as the events of a timeline, with a lane for each hospital.
 import { readable } from '../../js/fhir.js';
 import { words } from '../../words/words.js';
-import { grouped, instant, isWithdrawn, list, named, statusWords, string, unique, unknownWords } from './entries.js';
+import { alike, dayWords, grouped, instant, isWithdrawn, line, list, named, statusWords, string, unique, unknownWords } from './entries.js';
 import { isOperation, isRoutine } from './procedures.js';
+import { phaseOf } from './timing.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {'stay' | 'visit' | 'operation' | 'procedure' | 'letter'} Kind */
@@ -20,6 +21,7 @@ import { isOperation, isRoutine } from './procedures.js';
 
 // HL7's classes of encounters: inpatient, emergency, observation and short stay.
 const STAYS = ['IMP', 'ACUTE', 'NONAC', 'EMER', 'OBSENC', 'SS'];
+const GOING_ON = ['in-progress', 'arrived', 'triaged', 'onleave'];
 const NEVER_HAPPENED = ['cancelled', 'planned', 'not-done', 'preparation', 'superseded'];
 const AS_EXPECTED = ['finished', 'completed', 'current', 'final'];
 const LETTERS = ['DocumentReference', 'Composition', 'ClinicalImpression', ''];
@@ -56,6 +58,19 @@ export function eventsOf(entries) {
       notes: unique([...list(resource.reasonCode).map(named), status, unknownWords([entry])]),
     }];
   }).sort((a, b) => Number(!a.start) - Number(!b.start) || instant(b.start) - instant(a.start));
+}
+
+/**
+ * Return a line for each stay that its hospital has not ended.
+ * @param {Entry[]} encounters
+ */
+export function currentStays(encounters) {
+  const classOf = (/** @type {Entry} */ { resource }) => string(resource.class?.code).toUpperCase();
+  const stays = encounters.filter((entry) => STAYS.includes(classOf(entry)) && GOING_ON.includes(entry.resource.status) && phaseOf(entry.resource.period, entry.now) >= 0);
+  return alike(stays, (/** @type {Entry} */ entry) => [entry.hospital, classOf(entry) === 'EMER']).map((same) => line(same, {
+    title: words(classOf(same[0]) === 'EMER' ? 'banner.inEmergencyCare' : 'banner.inpatient', { hospital: same[0].hospital }),
+    notes: [same[0].when ? words('chart.since', { day: dayWords(same[0].when) }) : words('chart.undated')],
+  })).sort((a, b) => a.title.localeCompare(b.title));
 }
 
 /**

@@ -1,24 +1,28 @@
-// Medicines: one line for each substance and place of use, with the newest dose and every doubt about it.
+// Medicines: a line for each name, dose and hospital. Recent stops stay in sight, and a line names what contradicts it.
 import { words } from '../../words/words.js';
+import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
+import { denialLines, isDenial } from './denials.js';
 import { dosageOf, dosagesIn } from './dosage.js';
 import { Elements, ratioWords } from './elements.js';
 import {
-  alike, byWhom, day, dayAndHospital, dayWords, instant, keysOf, line, list, named, notesOf, Section, statusWords, string, unique, yearsBetween,
+  aboutOther, alike, byWhom, dayWords, line, list, named, notesOf, relating, Section, specificCodes, statusWords, string, unique,
 } from './entries.js';
 import { periodWords, phaseOf } from './timing.js';
 
 export const MEDICINES = ['MedicationRequest', 'MedicationStatement', 'MedicationDispense', 'MedicationAdministration'];
 // What was handed out or given this recently may still act, and nobody else may have told of it.
 const RECENT_YEARS = 0.5;
+const STOP_YEARS = 1;
 const PROPOSED = ['proposal', 'plan', 'option'];
-const ENDED = ['completed', 'stopped', 'cancelled', 'not-taken', 'declined', 'not-done'];
+const STOPPED = ['stopped', 'cancelled', 'not-taken', 'declined', 'not-done'];
+const GROUPS = { forbidden: '', current: '', stopped: 'stopped', lapsed: 'stopped', given: 'given', planned: 'planned' };
 const PLANNED = ['draft', 'intended', 'preparation'];
 const SALTS = /(?<=\S) (hydrochloride|hcl|sodium|potassium|calcium|sulfate|maleate|tartrate|succinate|besylate|mesylate|fumarate|citrate|acetate|phosphate)$/;
 const PLACES = Object.entries({
   skin: /cream|creme|ointment|salbe|topical|lotion|transdermal/i, eye: /ophthalmic|\beye|augen/i, nose: /nasal|nasen/i, lung: /inhal/i, ear: /\botic|ohren/i,
 });
 
-/** "propranolol hydrochloride 40 MG Oral Tablet" is propranolol. A product of two substances is neither, and B12 is not B6. */
+/** "propranolol hydrochloride 40 MG Oral Tablet" is related to propranolol. A product of two substances is neither, and B12 is not B6. */
 function substance(name) {
   const place = PLACES.find(([, pattern]) => pattern.test(name))?.[0] ?? '';
   const parts = name.toLowerCase().replace(/^\d+ hr /, '').split(' / ')
@@ -26,18 +30,26 @@ function substance(name) {
   return parts[0] ? `${parts.sort().join('+')}@${place}` : '';
 }
 
+const isReported = ({ reportedBoolean, reportedReference }) => reportedBoolean === true || Boolean(reportedReference);
+// US Core writes a medicine that the patient reports taking as a reported plan.
+const isProposed = (resource) => PROPOSED.includes(resource.intent) && !(resource.intent === 'plan' && isReported(resource));
+
 function stateOf({ resource, type, when }, now) {
   // A dose that is tapered has several periods. The medicine ends with the last one.
   const periods = resource.effectivePeriod ? [resource.effectivePeriod] : dosagesIn(resource).map((dosage) => dosage?.timing?.repeat?.boundsPeriod);
-  const hasEnded = periods.length > 0 && periods.every((period) => phaseOf(period, now) < 0);
-  const isRecent = resource.status === 'completed' && yearsBetween(string(resource.effectivePeriod?.end) || when, now) < RECENT_YEARS;
   if (resource.doNotPerform === true) return 'forbidden';
-  if (isRecent && type === 'MedicationDispense') return 'dispensed';
-  if (isRecent && type === 'MedicationAdministration') return 'given';
-  if (ENDED.includes(resource.status)) return 'ended';
-  if (PLANNED.includes(resource.status) || PROPOSED.includes(resource.intent)) return 'planned';
-  return hasEnded ? 'ended' : 'current';
+  if (STOPPED.includes(resource.status)) return 'stopped';
+  if (resource.status === 'completed') {
+    if (resource.statusReason) return 'stopped';
+    const isOld = yearsOld(dated(string(resource.effectivePeriod?.end) || when, now), now) > RECENT_YEARS;
+    return ['MedicationDispense', 'MedicationAdministration'].includes(type) && !isOld ? 'given' : 'ended';
+  }
+  if (PLANNED.includes(resource.status) || isProposed(resource)) return 'planned';
+  return periods.length > 0 && periods.every((period) => phaseOf(period, now) < 0) ? 'lapsed' : 'current';
 }
+
+/** The latest day on which a medicine can have been stopped. The day of its order says nothing about that. */
+const stoppedBy = ({ resource, now }) => dated([resource.effectivePeriod?.end, resource.meta?.lastUpdated].map(string).find(Boolean) ?? '', now);
 
 /** The coded medicine of an entry, and its name. A preparation without a name is called by its ingredients. */
 export function medicineName(entry, find) {
@@ -54,12 +66,12 @@ export function medicineFacts(entry, find, now) {
   const { resource, type } = entry;
   const [state, status] = [stateOf(entry, now), statusWords(resource.status) || words('records.noStatus')];
   const isActive = ['active', 'in-progress'].includes(resource.status);
-  const proposed = PROPOSED.includes(resource.intent) && words('chart.proposed');
+  const proposed = isProposed(resource) && words('chart.proposed');
   const isDone = resource.status === 'completed';
   const said = state === 'forbidden' ? [words('chart.forbidden'), proposed, resource.status && !isActive && status]
     : isDone && type === 'MedicationAdministration' ? [words('chart.given')]
     : isDone && type === 'MedicationDispense' ? [words('chart.handedOut')]
-    : state === 'ended' && !ENDED.includes(resource.status) ? [words('chart.endedByDates', { status })]
+    : state === 'lapsed' ? [words('chart.endedByDates', { status })]
     : [proposed, !(proposed && isActive) && (resource.status === 'on-hold' ? words('chart.onHold') : status)];
   const period = Elements.read(resource.effectivePeriod, [], periodWords);
   const reason = unique([...list(resource.reasonCode).map(named),
@@ -74,72 +86,55 @@ export function medicines(entries, find, now) {
   const section = new Section('medicines');
   const all = section.valid(entries).map((entry) => {
     const { concept, name } = medicineName(entry, find);
+    const [state, facts] = [stateOf(entry, now), medicineFacts(entry, find, now)];
     return {
-      ...entry, keys: keysOf(concept, substance(name)), state: stateOf(entry, now), title: name || words('chart.unnamedMedicine'),
-      dosage: dosageOf(entry.resource, now).text, facts: medicineFacts(entry, find, now),
+      ...entry, state, facts, name, title: name || words('chart.unnamedMedicine'), keys: [...specificCodes(concept), substance(name)],
+      dosage: dosageOf(entry.resource, now).text, said: notesOf(entry.resource), isDenial: state === 'current' && isDenial(concept),
     };
   });
-  for (const same of alike(all, ({ keys }) => keys)) {
-    const of = (state) => same.filter((entry) => entry.state === state);
-    for (const forbidden of alike(of('forbidden'), ({ title, dosage }) => [`${title}\n${dosage}`])) {
-      const notes = forbidden.flatMap(({ facts, resource }) => [facts.state, facts.reason, ...notesOf(resource)]);
-      section.lines.push(line(forbidden, { title: forbidden[0].title, value: forbidden[0].dosage, notes, mark: 'danger', stressed: [forbidden[0].facts.state], isWarning: true }));
-    }
-    const current = ['current', 'given', 'dispensed'].map(of).find(({ length }) => length);
-    if (current) section.lines.push(medicineLine(same, current, find, now));
-    for (const state of current ? [] : ['ended', 'planned']) {
-      for (const entry of of(state)) section.leave(state === 'ended' ? 'chart.left.ended' : 'chart.left.planned', entry, entry.title);
-    }
+  section.lines.push(...denialLines(all.filter((each) => each.isDenial)));
+  const related = relating(all, ({ keys }) => keys);
+  const isOver = (entry) => entry.state === 'ended' || (entry.state === 'stopped' && yearsOld(stoppedBy(entry), now) > STOP_YEARS);
+  const shown = section.without('chart.left.ended', all.filter((each) => !each.isDenial), isOver, ({ title, said }) => [title, ...said].join(', '));
+  const wordsOf = ({ name, record, dosage, state, facts, said, hospital, resource }) => [name || record, dosage, state, facts, said, hospital, isReported(resource)];
+  for (const same of alike(shown, wordsOf)) section.lines.push(medicineLine(same, unique(same.flatMap(related)), find, now));
+  return section.done((a, b) => a.title.localeCompare(b.title, undefined, { sensitivity: 'base' }) || newestFirst(a, b));
+}
+
+/** What another entry says against a current one; else empty. A hospital's own earlier stop is only history. */
+function conflictWords(entry, other) {
+  const { state, facts, hospital } = other;
+  const isOwnStop = isBefore(entry, other) || (other.said.length > 0 && !isBefore(stoppedBy(other), entry));
+  if (state === 'forbidden' || (state === 'stopped' && (hospital !== entry.hospital || isOwnStop))) {
+    const reason = [...other.said, state === 'forbidden' && facts.reason].filter(Boolean).join('; ');
+    return aboutOther(entry, other, words(reason ? 'chart.conflictBecause' : 'chart.conflict', { state: facts.state, hospital, reason }));
   }
-  return section.done();
+  if (state !== 'current') return '';
+  if (other.title.toLowerCase() !== entry.title.toLowerCase()) return words('chart.alsoCurrent', { name: other.title, hospital });
+  if (other.resource.status === 'on-hold' && entry.resource.status !== 'on-hold') return words('chart.conflict', { state: facts.state, hospital });
+  return other.dosage === entry.dosage ? '' : words('chart.otherDose', { hospital });
 }
 
-/** The current entries that say something else than the newest one, each once. */
-function othersOf([newest, ...others]) {
-  const doubtOf = ({ facts, state }) => (facts.isPlain || state !== 'current' ? '' : facts.state);
-  const said = (entry) => [entry.title, entry.dosage, doubtOf(entry)].filter(Boolean).join(', ');
-  return alike(others.filter((entry) => said(entry) !== said(newest)), (entry) => [`${said(entry)}\n${entry.hospital}`])
-    .map(([entry]) => ({ ...entry, text: `${said(entry)} (${dayWords(entry.when)}, ${entry.hospital})` }));
-}
-
-/** Another current order of a substance. Its date matters if only its dose differs from the `newest`, or if it is old. */
-const besideLine = (entry, newest) => line([entry], {
-  title: entry.title, value: entry.dosage || words('chart.noDose'), stressed: [entry.facts.state], isDated: entry.title === newest.title || yearsBetween(entry.when, newest.when) > 1,
-  notes: [!entry.facts.isPlain && entry.facts.state, entry.facts.reason, ...notesOf(entry.resource)],
-});
-
-function medicineLine(same, current, find, now) {
-  const [newest] = current;
-  const { resource, facts, state } = newest;
-  // A hospital's newest order probably replaces its older ones, but not one of the same weeks: that may be the evening's dose.
-  const isBeside = (entry) => entry.title !== newest.title || entry.hospital !== newest.hospital || yearsBetween(entry.when, newest.when) < 1 / 12;
-  const others = othersOf(current);
-  const naming = (key, some) => some.length > 0 && words(key, { others: some.map(({ text }) => text).join('; ') });
-  const stopped = same.find((entry) => instant(entry.when) > instant(newest.when) && ['stopped', 'not-taken'].includes(entry.resource.status));
-  const years = Math.floor(yearsBetween(newest.when, now));
-  const beside = state === 'current' ? others.filter(isBeside) : [];
-  const alsoCurrent = naming('chart.alsoCurrent', beside);
-  const doubts = [
-    alsoCurrent,
-    stopped && words(stopped.resource.status === 'stopped' ? 'chart.stoppedAt' : 'chart.notTakenAt', dayAndHospital(stopped)),
-    newest.when ? years > 0 && words('chart.stillTaken', { count: years }) : words('chart.undated'),
-  ].filter(Boolean);
-  const given = same.find((entry) => entry.state === 'given');
-  const prescriber = byWhom(find, newest, resource.requester, resource.informationSource, list(resource.performer).map((each) => each?.actor));
-  return line([newest, ...same], {
-    stressed: [facts.state, ...doubts],
+function medicineLine(same, related, find, now) {
+  const [entry] = same;
+  const { resource, facts, state, title, said } = entry;
+  const years = Math.floor(yearsOld(entry, now));
+  const doubts = state !== 'current' ? [] : unique([
+    ...related.map((other) => conflictWords(entry, other)), years > 0 && words('chart.stillTaken', { count: years }),
+  ]);
+  const isStop = GROUPS[state] === 'stopped';
+  const prescriber = byWhom(find, entry, resource.requester, resource.informationSource, list(resource.performer).map((each) => each?.actor));
+  return line(same, {
+    title,
+    value: entry.dosage || (state === 'forbidden' ? '' : words('chart.noDose')),
+    rank: Object.keys(GROUPS).indexOf(state),
+    group: GROUPS[state],
+    isWarning: state === 'forbidden',
+    mark: state === 'forbidden' ? 'danger' : doubts.length || !entry.name ? 'check' : '',
+    // Without this word, the day of the order reads as the day of the stop.
+    date: isStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
+    notes: [!facts.isPlain && facts.state, isReported(resource) && words('chart.reported'), facts.reason, ...said, ...doubts, prescriber],
+    stressed: [state !== 'given' && facts.state, ...isStop ? said : [], ...doubts],
     folded: [prescriber],
-    beside: { note: alsoCurrent, lines: beside.map((entry) => besideLine(entry, newest)) },
-    rank: state === 'given' ? 2 : 1,
-    title: newest.title,
-    value: newest.dosage || words('chart.noDose'),
-    mark: doubts.length || !newest.keys.some(Boolean) ? 'check' : '',
-    hospitals: unique(current.map(({ hospital }) => hospital)),
-    notes: [
-      facts.reason, prescriber,
-      state === 'dispensed' ? words('chart.dispensed') : state === 'current' && !facts.isPlain && facts.state,
-      given && words('chart.lastGiven', { day: dayWords(given.when) }), ...notesOf(resource), ...doubts,
-      state === 'current' ? naming('chart.olderOrders', others.filter((entry) => !isBeside(entry))) : naming('chart.before', others),
-    ],
   });
 }

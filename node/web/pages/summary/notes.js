@@ -1,9 +1,9 @@
-// The newest notes, with their authors and their text.
+// Notes, with their authors and their text.
 import { plainText, textOf } from '../../js/note_text.js';
 import { words } from '../../words/words.js';
-import { alike, byWhom, grouped, hasCode, line, list, named, newestFirst, Section, string, TAG, unique } from './entries.js';
+import { newestFirst } from './dates.js';
+import { alike, byWhom, hasCode, line, list, named, Section, string, TAG, unique } from './entries.js';
 
-const SHOWN_MAX = 5;
 const OPENING_MAX = 90;
 // LOINC's codes for the sections of a document.
 const SECTION_CODES = { allergies: ['48765-2'], medicines: ['10160-0', '10183-2', '75311-1', '29549-3', '42346-7'], problems: ['11450-4', '11535-2', '29548-5', '46241-6'] };
@@ -26,28 +26,20 @@ function written(entry) {
   return { ...entry, text, fileType: string(files[0]?.contentType), title: title || words('chart.note') };
 }
 
-/**
- * Lines with the text that documents have about the subject of the section `id`. Nothing in that text is interpreted.
- * The text of each hospital's newest document is in sight, as `passage`.
- */
+/** Lines with the text that documents have about the subject of the section `id`, as `passage`. Nothing in that text is interpreted. */
 export function passages(id, compositions) {
-  const found = compositions.flatMap((entry) => sectionsOf(entry.resource).filter(({ code }) => hasCode(code, ...SECTION_CODES[id] ?? []))
-    .map((section) => ({ ...entry, section }))).sort(newestFirst);
-  const byHospital = grouped(found, ({ hospital }) => hospital);
-  return found.map((entry) => {
-    const { section, resource, hospital } = entry;
-    return line([entry], {
-      title: unique([string(section.title), string(resource.title)]).join(', ') || words('chart.note'), mark: 'check', notes: [words('chart.passage')],
-      [resource === byHospital.get(hospital)[0].resource ? 'passage' : 'text']: plainText(string(section.text?.div)),
-    });
-  });
+  const found = compositions.flatMap((entry) => sectionsOf(entry.resource).filter(({ code }) => hasCode(code, ...SECTION_CODES[id] ?? [])).map((section) => ({
+    ...entry, title: unique([string(section.title), string(entry.resource.title)]).join(', ') || words('chart.note'), passage: plainText(string(section.text?.div)),
+  })));
+  return alike(found, ({ title, passage, hospital }) => [title, passage, hospital]).sort(([a], [b]) => newestFirst(a, b) || a.record.localeCompare(b.record))
+    .map((same) => line(same, { title: same[0].title, passage: same[0].passage, mark: 'check', notes: [words('chart.passage')] }));
 }
 
 export function notes(entries, find) {
   const section = new Section('notes');
   const standing = section.without('chart.left.replaced', section.valid(entries), ({ resource }) => resource.status === 'superseded');
   // The same text may be in a document and in a report.
-  const lines = alike(standing.map(written), ({ text }) => [text]).map((same) => {
+  section.lines.push(...alike(standing.map(written), ({ text, record, hospital }) => [text || record, hospital]).map((same) => {
     const [newest] = same;
     const { resource, title, text, fileType } = newest;
     return line(same, {
@@ -55,7 +47,6 @@ export function notes(entries, find) {
       notes: [byWhom(find, newest, resource.author, resource.performer, resource.assessor), resource.docStatus === 'preliminary' && words('chart.preliminary'),
         !text && (fileType ? words('chart.file', { type: fileType }) : words('chart.noText'))],
     });
-  });
-  section.showSome(lines, SHOWN_MAX, 'chart.left.notes');
+  }));
   return section.done();
 }

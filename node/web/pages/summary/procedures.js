@@ -1,9 +1,8 @@
 // Implants, operations and vaccinations.
 import { words } from '../../words/words.js';
-import { alike, day, instant, keysOf, line, list, named, Section, string, yearsBetween } from './entries.js';
+import { alike, line, list, named, notesOf, Section, statusWords, string } from './entries.js';
 
-const SHOWN_MAX = 8;
-const YEARS_MAX = 10;
+// These words only decide the order of the lines, and their signs on the timeline.
 const SURGERY = /e[ck]tom|plast[yi]|otom|ostom|surg|implant|replacement|bypass|transplant|graft|ca?esarean|stent|pacemaker|amputat|excision|repair|insertion|[ck]atheter|dialys|chemotherap|radiotherap|transfusion|operation|prothese|resektion|schrittmacher/i;
 const ROUTINE = /screening|assess|reconciliation|referral|guidance|education|examination|\btest\b|typing|measurement|evaluation|auscultation|titer|culture|urinalysis|hemogram|review of systems|consultation|detection|antibody|assay|smear|counsel|dental care|postoperative care|x-ray|ultrasound|\bstudy\b|administration of vaccine|plaque/i;
 
@@ -13,36 +12,33 @@ export const isRoutine = (title) => !isOperation(title) && ROUTINE.test(title);
 const hasStatus = (...statuses) => ({ resource }) => statuses.includes(resource.status);
 // A count from a part of the records would be too low.
 const counted = (key, same) => same.length > 1 && !same.some(({ isPartial }) => isPartial) && words(key, { count: same.length });
-const isOld = ({ when }, now) => instant(when) !== 0 && yearsBetween(when, now) > YEARS_MAX;
+const remarksOf = ({ resource }) => [resource.status === 'stopped' ? words('chart.brokenOff') : !['completed', 'active'].includes(resource.status) && statusWords(resource.status),
+  ...list(resource.bodySite).map(named), ...notesOf(resource)];
 
-export function procedures(entries, devices, now) {
+export function procedures(entries, devices) {
   const section = new Section('procedures');
   const udi = ({ resource }) => string(list(resource.udiCarrier)[0]?.carrierHRF) || string(list(resource.udiCarrier)[0]?.deviceIdentifier);
   const deviceName = ({ resource }) => named(resource.type) || string(list(resource.deviceName)[0]?.name) || string(resource.modelNumber);
-  for (const same of alike(section.without('chart.left.unused', section.valid(devices), hasStatus('inactive'), deviceName), (each) => [udi(each)])) {
+  const inUse = section.without('chart.left.unused', section.valid(devices), hasStatus('inactive'), deviceName);
+  for (const same of alike(inUse, (each) => [deviceName(each), udi(each) || each.record, remarksOf(each)])) {
     const name = deviceName(same[0]);
-    const about = { value: udi(same[0]), when: day(same[0].when), notes: [words('chart.device')], mark: name ? '' : 'check' };
-    section.lines.push(line(same, { title: name || words('chart.unnamedDevice'), ...about }));
+    section.lines.push(line(same, { title: name || words('chart.unnamedDevice'), value: udi(same[0]), notes: [words('chart.device'), ...remarksOf(same[0])], mark: name ? '' : 'check' }));
   }
   const nameOf = ({ resource }) => named(resource.code) || words('chart.unnamedProcedure');
-  const done = section.without('chart.left.notDone', section.valid(entries), hasStatus('not-done', 'preparation'), nameOf);
-  const lines = [];
-  for (const same of alike(done, ({ resource }) => keysOf(resource.code))) {
+  const done = section.without('chart.left.notDone', section.valid(entries), hasStatus('not-done'), nameOf);
+  for (const same of alike(done, (each) => [nameOf(each), each.hospital, remarksOf(each)])) {
     const title = nameOf(same[0]);
-    const notes = [counted('chart.times', same), hasStatus('stopped')(same[0]) && words('chart.brokenOff')];
-    if (isRoutine(title)) section.leave('chart.left.routine', same, title);
-    else lines.push(line(same, { rank: isOperation(title) ? 1 : 2, title, notes }));
+    section.lines.push(line(same, { rank: isOperation(title) ? 1 : isRoutine(title) ? 3 : 2, title, notes: [counted('chart.times', same), ...remarksOf(same[0])] }));
   }
-  section.showSome(lines, SHOWN_MAX, 'chart.left.procedures', (each) => each.rank > 1 && isOld(each, now));
   return section.done();
 }
 
-export function immunisations(entries, now) {
+export function immunisations(entries) {
   const section = new Section('immunisations');
   const nameOf = ({ resource }) => named(resource.vaccineCode) || words('chart.unnamedVaccine');
   const given = section.without('chart.left.notGiven', section.valid(entries), hasStatus('not-done'), nameOf);
-  const lines = alike(given, ({ resource }) => keysOf(resource.vaccineCode))
-    .map((same) => line(same, { title: nameOf(same[0]), notes: [counted('chart.doses', same)] }));
-  section.showSome(lines, SHOWN_MAX, 'chart.left.vaccines', (each) => isOld(each, now));
+  for (const same of alike(given, (each) => [nameOf(each), each.hospital, remarksOf(each)])) {
+    section.lines.push(line(same, { title: nameOf(same[0]), notes: [counted('chart.doses', same), ...remarksOf(same[0])] }));
+  }
   return section.done();
 }

@@ -1,174 +1,171 @@
-// Results. An abnormal one has a line with value, unit, range and trend. The others are the `parts` of a line for each kind.
+// Results: a line for each one that no newer result of its test replaces. Critical ones come first, and then the newest.
 import { words } from '../../words/words.js';
+import { dated, isBefore, newestFirst } from './dates.js';
 import {
-  alike, codes, day, dayWords, grouped, instant, line, list, momentOf, named, newestFirst, notesOf, Section, statusWords, string, unique, yearsBetween,
+  alike, codes, day, dayWords, grouped, line, list, momentOf, named, notesOf, Section, specificCodes, statusWords, string, unique,
 } from './entries.js';
 import { unknownModifiers } from './modifiers.js';
 import { seriesOf } from './series.js';
+import { specimenOf, testName } from './specimens.js';
 import { momentWords } from './timing.js';
 import { judge, measured, saysCritical } from './values.js';
 
 const [SYSTOLIC, DIASTOLIC] = ['8480-6', '8462-4'];
-const HABITS = ['72166-2', '11331-6', '82810-3'];
-// Answers to a questionnaire about a person's life, which some systems file as laboratory results.
-const SURVEY = /^(32624-9|54899-0|56051-6|56799-0|63512-8|63586-2|67875-5|71802-3|76437-3|76501-6|82589-3|930(2[5-9]|3[0-8])-\d)$/;
-// Physicians ask for these first. They have a line of their own if no hospital has judged them.
-const KEY_TESTS = ['2823-3', '6298-4', '2160-0', '98979-8', '62238-1', '33914-3', '4548-4', '17856-6', '718-7', '6301-6', '34714-6', '2345-7',
-  '2339-0', '2951-2', '777-3'];
 // These never grow old: blood group and red cell antibodies.
 const LASTING = ['882-1', '883-9', '884-7', '10331-7', '1305-2', '34530-6', '888-8', '890-4'];
 const LASTING_NAME = /\b(AB[O0]|blood (group|type)|blutgruppe|rhesus\w*|rh (type|group|factor))\b/i;
 const CULTURE = /culture|kultur|(bacteria|fungus|microorganism|virus) identified/i;
 const SAYS_FOUND = /^(pos(itive?)?|rea(ctive)?|reaktiv|detected|nachgewiesen)\b/i;
 const SAYS_NOT_FOUND = /^(no|not|none|neg\w*|kein\w*|nicht|ohne|steril\w*|normal)\b/i;
+const RANKS = { critical: 0, undated: 1, other: 2, history: 3, usual: 4 };
+const MARK_ORDER = ['danger', 'abnormal', 'check', ''];
 
-/** A germ in a culture, or a positive test, that the hospital has not flagged. It must not hide among normal results. */
-const isUnjudgedFinding = ({ kind, isJudged, value, resource }) => kind === 'laboratory' && !isJudged
+/** A germ in a culture, or a positive test, that the hospital has not flagged. */
+const isUnjudgedFinding = ({ isJudged, hasValue, value, resource }) => hasValue && !isJudged
   && (SAYS_FOUND.test(value.text) || (CULTURE.test(JSON.stringify(resource.code ?? '')) && !SAYS_NOT_FOUND.test(value.text)));
 
-/** "Sodium [Moles/volume] in Serum or Plasma" is sodium. Any other specimen than blood stays in the name. */
-const testName = (concept) => named(concept).replace(/( panel)? with all children optional$/, '').replace(/ \[[^\]]*\]/g, '')
-  .replace(/ by .*$/, '').replace(/ (in|of) (serum|plasma|blood|arterial blood|capillary blood|venous blood)\b.*$/i, '')
-  .replace(/\/Hemoglobin\.total$/, '').replace(/ in ([A-Z])(?=[a-z])/, (_, first) => ` in ${first.toLowerCase()}`);
-
-/** The values in an observation. */
-function itemsOf(entry, section) {
+/** The values in an observation. Those with the same `test` can replace each other; one without a code of its own has none. */
+function itemsOf(entry, find) {
   const { resource } = entry;
-  const [kinds, own] = [list(resource.category).flatMap(codes), codes(resource.code)];
-  const isHabit = own.some((code) => HABITS.includes(code));
-  if (!isHabit && (own.some((code) => SURVEY.test(code)) || kinds.includes('survey') || kinds.includes('social-history'))) {
-    section.leave('chart.left.survey', entry, testName(resource.code));
-    return [];
-  }
-  const kind = isHabit ? 'habits' : ['vital-signs', 'imaging'].find((each) => kinds.includes(each)) ?? 'laboratory';
-  const parts = [resource, ...list(resource.component).filter(Boolean)].filter(measured);
-  // What the hospital says of the whole also counts if only its parts have values, or none has.
-  const whole = measured(resource) ? {} : judge(resource, {});
-  const sources = parts.length || !(whole.flag || notesOf(resource).length) ? parts : [resource];
-  if (!sources.length) section.leave('chart.left.noValue', entry, testName(resource.code));
-  return sources.map((source) => {
-    const [value, known] = [measured(source) ?? { text: named(source.dataAbsentReason) || words('chart.noValue'), unit: '' }, codes(source.code)];
-    const pressure = [SYSTOLIC, DIASTOLIC].find((code) => known.includes(code));
-    const title = testName(source.code) || testName(resource.code) || words('records.result');
+  const parts = [resource, ...list(resource.component).filter(Boolean)].filter((each) => measured(each) || (each !== resource && each.interpretation));
+  // What the hospital says of the whole also counts if only its parts have values.
+  const whole = measured(resource) || !parts.length ? {} : judge(resource, {});
+  return (parts.length ? parts : [resource]).map((source) => {
+    const value = measured(source) ?? { text: [words('chart.noValue'), named(source.dataAbsentReason)].filter(Boolean).join(': '), unit: '' };
+    const [known, isPart] = [codes(source.code), source !== resource];
+    const pressures = [SYSTOLIC, DIASTOLIC].filter((code) => known.includes(code));
+    const place = specimenOf(source, resource, find(entry, resource.specimen));
+    const [name, parent] = [testName(source.code), isPart ? testName(resource.code) : ''];
+    const title = unique([name, parent, !name && !parent && words('records.result'), ...place]).join(', ');
     const own = judge(source, value);
+    const canReplace = measured(source) && specificCodes(source.code).length > 0 && !entry.unknown.length;
     return {
-      ...entry, kind: pressure ? 'vital-signs' : kind, codes: known, title, value, pressure, ...own,
-      wholeFlag: source !== resource && whole.flag, isCritical: own.isCritical || whole.isCritical,
+      ...entry, ...own, title, value, codes: known, hasValue: Boolean(measured(source)), pressure: pressures.length === 1 ? pressures[0] : '',
+      pairTitle: [parent || words('chart.pressure'), ...place].join(', '), owner: isPart ? resource : `${entry.hospital} ${entry.when || entry.record} ${place}`,
+      test: canReplace ? JSON.stringify([title.toLowerCase(), identityOf(source.code, entry), isPart && specificCodes(resource.code), named(resource.method)]) : '',
+      wholeFlag: whole.flag, isCritical: own.isCritical || Boolean(whole.isCritical),
+      isHistory: list(resource.category).flatMap(codes).some((kind) => ['survey', 'social-history'].includes(kind)),
     };
   });
 }
 
-/** The upper and the lower pressure belong together, whether they came as one observation or as two. */
+/** LOINC's codes mean the same everywhere. Other codes may not. */
+function identityOf(concept, { hospital }) {
+  const all = specificCodes(concept);
+  const loinc = all.filter((each) => /loinc|113883\.6\.1\|/i.test(each)).map((each) => each.split('|').at(-1));
+  return loinc.length ? loinc : [hospital, ...all];
+}
+
+/** An upper and a lower pressure share a line if they can only belong to each other. */
 function withPressures(items) {
-  const taken = grouped(items.filter(({ pressure }) => pressure), ({ hospital, when }) => `${hospital} ${when}`);
-  return [...items.filter(({ pressure }) => !pressure), ...[...taken.values()].map((parts) => {
+  const taken = grouped(items.filter(({ pressure }) => pressure), ({ owner }) => owner);
+  return [...items.filter(({ pressure }) => !pressure), ...[...taken.values()].flatMap((parts) => {
     const [upper, lower] = [SYSTOLIC, DIASTOLIC].map((code) => parts.find(({ pressure }) => pressure === code));
-    const first = upper ?? lower;
-    const flags = [upper?.flag && words('chart.upper', upper), lower?.flag && words('chart.lower', lower)];
+    if (parts.length !== 2 || !upper || !lower || upper.value.unit !== lower.value.unit) return parts;
     return {
-      ...first, parts, title: words('chart.pressure'), flag: unique(flags).join(', '),
-      value: { ...first.value, text: `${upper?.value.text ?? '?'}/${lower?.value.text ?? '?'}` },
-      isCritical: parts.some(({ isCritical }) => isCritical), isJudged: parts.every(({ isJudged }) => isJudged),
-      range: upper?.range && lower?.range ? `${upper.range} / ${lower.range}` : '',
+      ...upper, parts: [upper, lower], title: upper.pairTitle, test: upper.test && lower.test && upper.test + lower.test,
+      flag: unique([upper.flag && words('chart.upper', upper), lower.flag && words('chart.lower', lower)]).join(', '),
+      value: { ...upper.value, text: `${upper.value.text}/${lower.value.text}` },
+      isCritical: upper.isCritical || lower.isCritical, isJudged: upper.isJudged && lower.isJudged,
+      range: upper.range || lower.range ? `${upper.range || '?'} / ${lower.range || '?'}` : '',
     };
   })];
 }
 
-function trendOf([newest, ...earlier]) {
-  const before = earlier.find(({ when, value }) => instant(when) < instant(newest.when) && value.number !== undefined);
-  if (!before || newest.value.number === undefined) return '';
-  const change = newest.value.number - before.value.number;
-  const when = day(before.when) === day(newest.when) ? momentWords(before.when) : dayWords(before.when);
-  // "<5" is not more than 3.
-  const [from, to] = [before, newest].map(({ value }) => ({ '<': -1, '>': 1 })[value.comparator[0]] ?? 0);
-  if ((to && to * change <= 0) || (from && from * change >= 0)) return words('chart.before', { others: `${before.value.text} (${when})` });
-  const key = Math.abs(change) <= Math.abs(before.value.number) * 0.02 ? 'chart.unchanged' : change > 0 ? 'chart.up' : 'chart.down';
-  return words(key, { value: before.value.text, day: when });
-}
-
+const amountOf = ({ value }) => `${value.text} ${value.unit}`.trim();
+const isLasting = ({ codes: known, title }) => known.some((code) => LASTING.includes(code)) || LASTING_NAME.test(title);
+// A number replaces only a number of its unit, so "haemolysed" replaces none. Another blood group means a mistake, or a transplant.
+const seriesKey = (item) => [item.value.unit, item.value.number === undefined, isLasting(item) && item.value.text].join('|');
 const statusNote = ({ status }) => status && status !== 'final' && statusWords(string(status));
+const remarksOf = (item) => unique((item.parts ?? [item]).flatMap(({ resource }) => [statusNote(resource), ...notesOf(resource)]));
 
-/** `newest` is the newest result of this name, in any unit. */
-function resultLine(same, newest) {
-  const [{ title, value, range, when, pressure, isCritical, isJudged, isUncompared, wholeFlag, codes: known, resource, parts = [same[0]] }] = same;
-  const flag = same[0].flag || (wholeFlag && (pressure ? wholeFlag : words('chart.asWhole', { flag: wholeFlag })));
-  const place = isJudged ? -1 : KEY_TESTS.findIndex((code) => known.includes(code));
-  const isLasting = known.some((code) => LASTING.includes(code)) || LASTING_NAME.test(title);
-  const isFinding = !flag && isUnjudgedFinding(same[0]);
-  const remarks = [statusNote(resource), ...parts.flatMap((part) => notesOf(part.resource)), isUncompared && words('chart.notCompared'),
-    isFinding && words('chart.notJudged')].filter(Boolean);
-  // A blood group does not change, so another one means a mistake, or a transplant.
-  const other = isLasting && same.find((each) => each.value.text !== value.text);
-  const doubt = other && words('chart.before', { others: `${other.value.text} (${dayWords(other.when)}, ${other.hospital})` });
-  const trend = trendOf(same);
-  const noRange = place >= 0 && !range && words('chart.noRange');
-  const newer = instant(newest.when) > instant(when) && words('chart.newer', { value: `${newest.value.text} ${newest.value.unit}`.trim() });
-  const shown = line(same.flatMap((each) => each.parts ?? [each]), {
-    rank: isCritical ? 0 : flag || isFinding ? 1 : 2 + place / 100,
-    title,
-    value: `${value.text} ${value.unit}`.trim(),
-    when: day(when),
-    mark: isCritical ? 'danger' : flag ? 'abnormal' : isUncompared || isFinding || doubt ? 'check' : '',
-    notes: [flag, range && words('chart.usual', { range }), trend, ...remarks, doubt, noRange, newer],
-    stressed: [flag, ...remarks, doubt, noRange],
-    moment: when,
-    codes: pressure ? [SYSTOLIC] : known,
-    isBloodGroup: isLasting,
-  });
-  const staysInSight = isLasting || shown.isUnclear;
-  return { ...shown, staysInSight, isAlone: Boolean(flag || pressure) || place >= 0 || remarks.length > 0 || staysInSight };
+/** When and where another result was taken, as seen from an item. */
+const sourceWords = (item, other) =>
+  unique([day(other.when) === day(item.when) ? momentWords(other.when) : dayWords(other.when), other.hospital !== item.hospital && other.hospital]).join(', ');
+
+function trendOf(item, before) {
+  if (!before) return '';
+  const [change, when] = [item.value.number - before.value.number, sourceWords(item, before)];
+  // "<5" is not more than 3.
+  const [from, to] = [before, item].map(({ value }) => ({ '<': -1, '>': 1 })[value.comparator?.[0]] ?? 0);
+  if (Number.isNaN(change) || (to && to * change <= 0) || (from && from * change >= 0)) return words('chart.before', { others: `${before.value.text} (${when})` });
+  return words(change === 0 ? 'chart.unchanged' : change > 0 ? 'chart.up' : 'chart.down', { value: before.value.text, day: when });
 }
 
-/** A newer result replaces an older one, but not one of the same moment: a culture may grow two germs. */
-function apartIfSimultaneous(same) {
-  const isNewest = ({ when }) => instant(when) === instant(same[0].when);
-  const [first, ...others] = grouped(same.filter(isNewest), ({ value, flag, resource }) => [value.text, flag, resource.status, notesOf(resource)].join('\n')).values();
-  return [[...first, ...same.filter((each) => !isNewest(each))], ...others];
+/** For a value that nobody has judged: the range of an earlier result, and whether the value is outside of it. */
+function earlierRange(item, earlier) {
+  const other = !item.range && !item.isJudged && earlier.find(({ range }) => range);
+  if (!other) return {};
+  const [{ number, comparator }, { low, high }] = [item.value, item.parts ? {} : other.limits];
+  return {
+    range: words('chart.earlierRange', { range: other.range, day: sourceWords(item, other) }),
+    outside: number > high && !comparator.startsWith('<') ? words('chart.aboveEarlier') : number < low && !comparator.startsWith('>') && words('chart.belowEarlier'),
+  };
+}
+
+/** The line of some results that read the same. `ofTest` has all results of their test, the newest first. */
+function resultLine(same, ofTest) {
+  const [item] = same;
+  const { title, isCritical, isJudged, isUncompared, wholeFlag } = item;
+  const flag = item.flag || (wholeFlag && (item.parts ? wholeFlag : words('chart.asWhole', { flag: wholeFlag }))) || '';
+  const series = ofTest.filter((each) => seriesKey(each) === seriesKey(item));
+  const earlier = series.filter((each) => isBefore(each, item));
+  const newer = ofTest.find((each) => isBefore(item, each));
+  const { range = item.range, outside } = earlierRange(item, earlier);
+  const isOtherGroup = isLasting(item) && ofTest.some((each) => each.value.text !== item.value.text);
+  const doubts = unique([outside, isUncompared && words('chart.notCompared'), !flag && isUnjudgedFinding(item) && words('chart.notJudged'), isOtherGroup && words('chart.otherGroup')]);
+  const remarks = remarksOf(item);
+  const mark = isCritical ? 'danger' : flag ? 'abnormal' : doubts.length ? 'check' : '';
+  const isQuiet = !mark && !remarks.length && !isLasting(item) && !item.isFuture && !item.unknown.length;
+  const group = isQuiet && isJudged ? 'usual' : isQuiet && item.isHistory ? 'history' : '';
+  return line([...same, ...earlier].flatMap((each) => each.parts ?? [each]), {
+    title, value: amountOf(item), flag, range, mark, group, hospitals: [item.hospital], moment: item.when,
+    rank: RANKS[group || (isCritical && !newer ? 'critical' : mark && Number.isNaN(item.at) ? 'undated' : 'other')],
+    notes: [...doubts, ...remarks, !isLasting(item) && trendOf(item, earlier[0]), newer && words('chart.newer', { value: amountOf(newer), day: sourceWords(item, newer) })],
+    stressed: [...doubts, ...remarks],
+    codes: item.codes, test: item.test, isBloodGroup: isLasting(item), series: seriesOf([item, ...earlier]), history: () => seriesOf(ofTest),
+  });
+}
+
+function linesOfTest(ofTest) {
+  const shown = [...grouped(ofTest, seriesKey).values()].flatMap((series) => series.filter((item) => item.isCritical || !isBefore(item, series[0])));
+  const wordsOf = (item) => [amountOf(item), item.flag, item.wholeFlag, item.isCritical, item.isJudged, item.range, item.when, item.hospital, remarksOf(item)];
+  return alike(shown, wordsOf).map((same) => resultLine(same, ofTest));
+}
+
+/** Lines of different tests must not read as one. Those with the same name also get their codes. */
+function toldApart(lines) {
+  return [...grouped(lines, ({ title }) => title.toLowerCase()).values()].flatMap((same) => {
+    const codeOf = ({ test, codes: known }) => (test ? known[0] : '');
+    return unique(same.map(codeOf)).length < 2 ? same : same.map((each) => ({ ...each, notes: unique([codeOf(each) && words('chart.code', { code: codeOf(each) }), ...each.notes]) }));
+  });
 }
 
 /** The results that a laboratory has put into its report. */
-export const containedResults = (entry) => list(entry.resource.contained).filter((each) => each?.resourceType === 'Observation').map((resource) => {
-  const modifiers = unique([...unknownModifiers({ ...entry.resource, contained: null }), ...unknownModifiers(resource)]);
-  return { ...entry, resource, type: 'Observation', when: momentOf(resource) || entry.when, modifiers, unknown: modifiers };
+export const containedResults = (entry) => list(entry.resource.contained).filter((each) => each?.resourceType === 'Observation').map((observation) => {
+  const modifiers = unique([...unknownModifiers({ ...entry.resource, contained: null }), ...unknownModifiers(observation)]);
+  const resource = { contained: entry.resource.contained, ...observation };
+  return { ...entry, resource, type: 'Observation', ...dated(momentOf(resource) || entry.when, entry.now), modifiers, unknown: modifiers };
 });
 
-function groupWords(kind, isJudged) {
-  if (isJudged) return words('chart.inRange', { kind: words(`chart.kind.${kind}`) });
-  return words(kind === 'laboratory' ? 'chart.otherResults' : `chart.kind.${kind}`);
-}
+/** The newest day first, and of one day the marked results first. */
+const inOrder = (a, b) => (day(a.when) === day(b.when) ? 0 : newestFirst(a, b)) || MARK_ORDER.indexOf(a.mark) - MARK_ORDER.indexOf(b.mark) || newestFirst(a, b);
 
-export function results(observations, reports) {
+export function results(observations, reports, find) {
   const section = new Section('results');
-  const inside = reports.flatMap(containedResults);
-  const standing = section.without('chart.left.cancelled', section.valid([...observations, ...inside]),
-    ({ resource }) => resource.status === 'cancelled', ({ resource }) => testName(resource.code));
-  const items = withPressures(standing.flatMap((entry) => itemsOf(entry, section))).sort(newestFirst);
-  const latest = grouped(items, ({ kind }) => kind);
-  const nameOf = ({ title, kind }) => `${kind}|${title.toLowerCase()}`;
-  const byName = grouped(items, nameOf);
-  const quiet = [];
-  for (const same of alike(items, (item) => [`${nameOf(item)}|${item.value.unit}`]).flatMap(apartIfSimultaneous)) {
-    const [{ when, kind, flag, isJudged }] = same;
-    const inAnyUnit = byName.get(nameOf(same[0]));
-    const shown = { ...resultLine(same, inAnyUnit[0]), series: seriesOf(same), history: () => seriesOf(unique([...same, ...inAnyUnit])) };
-    const isOld = !shown.staysInSight && instant(when) && yearsBetween(when, latest.get(kind)[0].when) > (flag ? 3 : 1);
-    if (isOld) section.leave('chart.left.older', shown.records.map((record) => ({ record })), shown.title);
-    else if (shown.isAlone) section.lines.push(shown);
-    else quiet.push({ ...shown, isUsual: isJudged, group: groupWords(kind, isJudged) });
-  }
-  for (const [title, parts] of grouped(quiet, ({ group }) => group)) {
-    parts.sort((a, b) => newestFirst(a, b) || a.title.localeCompare(b.title));
-    const [hospitals, records] = ['hospitals', 'records'].map((name) => unique(parts.flatMap((part) => part[name])));
-    // The line has one date, so each value of another day says its own.
-    const value = parts.map((part) => `${part.title} ${part.value}${part.when === parts[0].when ? '' : ` (${dayWords(part.when)})`}`).join(' · ');
-    section.lines.push(line(parts, { rank: parts[0].isUsual ? 4 : 3, title, value, hospitals, records, parts, isUsual: parts[0].isUsual }));
-  }
+  const nameOf = ({ resource }) => testName(resource.code);
+  const standing = section.without('chart.left.cancelled', section.valid([...observations, ...reports.flatMap(containedResults)]), ({ resource }) => resource.status === 'cancelled', nameOf);
+  const isIndex = ({ resource }) => resource.hasMember && !resource.component && !measured(resource) && !resource.interpretation && !notesOf(resource).length;
+  const items = withPressures(section.without('chart.left.index', standing, isIndex, nameOf).flatMap((entry) => itemsOf(entry, find)))
+    .sort((a, b) => newestFirst(a, b) || a.record.localeCompare(b.record));
+  const tests = grouped(items, (item) => item.test || JSON.stringify([item.title, isLasting(item) || [amountOf(item), item.when]]));
+  section.lines.push(...toldApart([...tests.values()].flatMap(linesOfTest)));
   for (const entry of reports) {
-    const { conclusion, conclusionCode, code, presentedForm } = entry.resource;
+    const { conclusion, conclusionCode, presentedForm, status } = entry.resource;
     const value = string(conclusion) || list(conclusionCode).map(named).join(', ');
-    const about = saysCritical(value) ? { rank: 0, mark: 'danger' } : { rank: 2 };
-    if (value) section.lines.push(line([entry], { ...about, moment: entry.when, title: testName(code) || words('chart.report'), value, notes: [statusNote(entry.resource)] }));
-    else if (!list(presentedForm).length) section.leave(entry.resource.status === 'cancelled' ? 'chart.left.cancelled' : 'chart.left.index', entry, testName(code));
+    const about = saysCritical(value) ? { rank: RANKS.critical, mark: 'danger' } : { rank: RANKS.other };
+    if (value) section.lines.push(line([entry], { ...about, moment: entry.when, title: nameOf(entry) || words('chart.report'), value, isProse: true, notes: [statusNote(entry.resource)] }));
+    else if (!list(presentedForm).length) section.leave(status === 'cancelled' ? 'chart.left.cancelled' : 'chart.left.index', entry, nameOf(entry));
   }
-  return section.done();
+  return section.done(inOrder);
 }

@@ -1,12 +1,14 @@
 // The values of one test over time, and their places in a small plot. A series has one unit: nothing is converted.
 import { words } from '../../words/words.js';
-import { grouped, instant, notesOf, statusWords, unique } from './entries.js';
+import { newestFirst } from './dates.js';
+import { grouped, notesOf, statusWords, unique } from './entries.js';
 
 /** @typedef {import('./elements.js').Fhir} Fhir */
 /** @typedef {{ low?: number, high?: number }} Band */
 /**
  * @typedef {object} Point
  * @property {string} when
+ * @property {number} at NaN if the date is missing or in the future.
  * @property {number | undefined} number
  * @property {boolean} isLimit The value is only known to be above or below `number`.
  * @property {string} text
@@ -29,8 +31,8 @@ export const [WIDTH, HEIGHT] = [88, 30];
 const MARGIN = 4;
 
 /** @type {(item: Fhir) => Point} */
-const pointOf = ({ when, value, range, flag, resource, hospital, record }) => ({
-  when, range, flag, hospital, record, number: value.number, isLimit: Boolean(value.comparator), text: value.text,
+const pointOf = ({ when, at, value, range, flag, resource, hospital, record }) => ({
+  when, at, range, flag, hospital, record, number: value.number, isLimit: Boolean(value.comparator), text: value.text,
   notes: unique([resource.status !== 'final' && statusWords(resource.status), ...notesOf(resource)]),
 });
 
@@ -42,7 +44,7 @@ const pointOf = ({ when, value, range, flag, resource, hospital, record }) => ({
 export function seriesOf(items) {
   const values = items.flatMap((item) => item.parts ?? [item]);
   return [...grouped(values, (/** @type {Fhir} */ { pressure, value }) => `${pressure}|${value.unit}`).values()].map((/** @type {Fhir[]} */ same) => {
-    const [newest] = same.sort((a, b) => instant(b.when) - instant(a.when));
+    const [newest] = same.sort((a, b) => newestFirst({ at: a.at }, { at: b.at }));
     return {
       name: newest.pressure ? words(`chart.pressure.${newest.pressure}`) : newest.title,
       unit: newest.value.unit, band: newest.limits, points: same.map(pointOf), isPartial: same.some(({ isPartial }) => isPartial),
@@ -55,7 +57,7 @@ export function seriesOf(items) {
  * @param {Series} series
  */
 export const plottable = ({ points }) =>
-  points.flatMap(({ number, ...point }) => (number !== undefined && instant(point.when) ? [{ ...point, number, at: instant(point.when) }] : [])).reverse();
+  points.flatMap(({ number, ...point }) => (number !== undefined && !Number.isNaN(point.at) ? [{ ...point, number }] : [])).reverse();
 
 /**
  * Return the bands and dots of a small plot for the series in the unit of the first; null if it would show nothing.

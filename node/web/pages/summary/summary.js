@@ -1,9 +1,19 @@
 // What a physician reads first: short lines from the opened records of several hospitals. Nothing is fetched here.
-// Each record leads to a line, or to a counted rest. What is not understood is shown. If hospitals disagree, the line says so.
+//
+// 1. Entries share a line only if they read the same. Results are one test only by name, code and specimen.
+// 2. Only what its source calls ended, refuted, normal or wrong is folded, and a result that a newer one of its test replaces.
+//    A recent stop stays in sight with its reason. So do a critical result, and a conflict between hospitals.
+// 3. Age counts from today. An entry without a date, or with a future one, is neither older nor newer, and is marked.
+// 4. "No known allergy" appears only without a gap, with its hospital and day.
+// 5. Adding a record never hides another one, unless it replaces that one. The order of arrival does not matter.
+// 6. A chart that needs scrolling is better than one that hides something.
+//
+// tests/node/web/chart_laws searches for charts that break these rules.
 import { words } from '../../words/words.js';
 import { allergies } from './allergies.js';
 import { entriesOf } from './contents.js';
-import { dayWords, finder, grouped, instant, isWithdrawn, line, list, named, Section, string, unique } from './entries.js';
+import { alike, dayWords, finder, grouped, isWithdrawn, line, list, named, Section, string, unique } from './entries.js';
+import { currentStays } from './events.js';
 import { medicines, MEDICINES } from './medicines.js';
 import { notes, passages } from './notes.js';
 import { problems } from './problems.js';
@@ -21,19 +31,19 @@ const REQUIRED = ['allergies', 'medicines', 'problems'];
 
 /**
  * Summarise records, each `{record, hospital, resource}`; a file of plain text has `text` instead of a resource.
- * Returns `warning`, `documents` whose text is not summarised, and `sections`, each `{id, lines, leftOut, isUnknown}`. `now` is a date as in FHIR.
+ * Returns `warning`, the `stays` that go on, `documents` whose text is not summarised, and `sections`, each `{id, lines, leftOut, isUnknown}`. `now` is a date as in FHIR.
  */
 export function summarise(records, now) {
   const others = new Section('others');
-  const all = newestVersions(entriesOf(records, now), others);
+  const all = entriesOf(records, now);
   const of = (...types) => all.filter(({ type }) => types.includes(type));
   const find = finder(all);
   const reports = of('DiagnosticReport');
   const sections = [
     alerts(of('Flag')), allergies(of('AllergyIntolerance')),
     medicines(of(...MEDICINES), find, now),
-    problems(of('Condition'), now), results(of('Observation'), reports.filter((entry) => !isWithdrawn(entry))),
-    procedures(of('Procedure'), of('Device'), now), immunisations(of('Immunization'), now),
+    problems(of('Condition'), now), results(of('Observation'), reports.filter((entry) => !isWithdrawn(entry)), find),
+    procedures(of('Procedure'), of('Device')), immunisations(of('Immunization')),
     notes([...of('DocumentReference', 'Composition', 'ClinicalImpression'), ...of('').filter(({ text }) => text),
       ...reports.filter((entry) => isWithdrawn(entry) || list(entry.resource.presentedForm).length)], find),
   ];
@@ -47,27 +57,17 @@ export function summarise(records, now) {
   const births = unique(of('Patient').map(({ resource }) => string(resource.birthDate)));
   return {
     warning: births.length > 1 ? words('chart.twoBirths', { days: births.map(dayWords).join(', ') }) : '',
+    stays: currentStays(of('Encounter')),
     documents: [...grouped(all.filter((entry) => DOCUMENTS.test(entry.type) && !isWithdrawn(entry)), ({ record }) => record).values()].map(([first]) => first),
     sections: [...sections, others.done()].map((each) => ({ ...each, isUnknown: REQUIRED.includes(each.id) && !each.lines.length }))
       .filter(({ lines, leftOut, isUnknown }) => lines.length || leftOut.length || isUnknown),
   };
 }
 
-/** An id alone does not prove that two records are versions of one: some systems call every resource "1". */
-function newestVersions(entries, others) {
-  const updated = ({ resource }) => instant(resource.meta?.lastUpdated);
-  const keyOf = (entry, place) => (string(entry.resource.id) && updated(entry) && entry.type === 'Condition'
-    ? [entry.hospital, entry.resource.id, named(entry.resource.code)].join('\n') : place);
-  return [...grouped(entries, keyOf).values()].map((same) => {
-    const [newest, ...older] = same.sort((a, b) => updated(b) - updated(a));
-    others.leave('chart.left.versions', older);
-    return newest;
-  });
-}
-
 function alerts(flags) {
   const section = new Section('alerts');
   const active = section.without('chart.left.over', section.valid(flags), ({ resource }) => resource.status === 'inactive', ({ resource }) => named(resource.code));
-  section.lines.push(...active.map((entry) => line([entry], { title: named(entry.resource.code) || words('chart.note'), mark: 'danger' })));
+  section.lines.push(...alike(active, ({ resource, record }) => named(resource.code) || record)
+    .map((same) => line(same, { title: named(same[0].resource.code) || words('chart.note'), mark: 'danger' })));
   return section.done();
 }

@@ -6,6 +6,9 @@ import { codes, hasCode, isNumber, list, named, numeric, string, unique } from '
 const FLAGS = ['HH', 'LL', 'AA', 'HU', 'LU', 'H', 'L', 'A', 'POS', 'DET', 'R'];
 const CRITICAL = ['HH', 'LL', 'AA'];
 export const saysCritical = (text) => /^(critical|panic|kritisch)/i.test(text);
+const NAMES_CRITICAL = /(?<!\b(not|non|nicht)[ -])\b(critical|panic|kritisch)/i;
+// What the text beside a range's numbers may call it.
+const [NAMES_USUAL, NAMES_LIMIT] = [/normal|referen|usual|therap|target|norm\b/i, /critical|panic|toxi|alert|alarm|kritisch|abnormal/i];
 const HARMLESS = ['N', 'NEG', 'ND', 'NR', 'S'];
 const TARGETS = ['therapeutic', 'treatment', 'recommended'];
 const UNITS = [['mm[Hg]', 'mmHg'], ['{1.73_m2}', '1.73 m²'], [/^Cel$/, '°C'], [/\{.*?\}/g, ''], ['10*3/uL', '×10³/µL'], ['10*6/uL', '×10⁶/µL'], [/m2$/, 'm²'],
@@ -37,6 +40,7 @@ export function measured(source) {
   const text = named(source.valueCodeableConcept) || string(source.valueString) || string(source.valueDateTime) || string(source.valueTime)
     || (isNumber(integer) && number(numeric(integer))) || (typeof is === 'boolean' && words(is ? 'records.yes' : 'records.no'))
     || (isNumber(ratio?.numerator?.value) && `${side(ratio.numerator)}:${isNumber(ratio.denominator?.value) ? side(ratio.denominator) : 1}`)
+    || (hasCode(source.dataAbsentReason, 'as-text') && string(source.dataAbsentReason.text))
     // Some laboratories put "<5" or "haemolysed" where a number belongs.
     || (string(amount?.value) && `${string(amount.value)} ${unitWords(amount.unit || amount.code)}`.trim())
     || (Object.keys(source).some((name) => name.startsWith('value') && !KNOWN_VALUES.test(name)) && words('chart.otherValue'));
@@ -44,11 +48,13 @@ export function measured(source) {
 }
 
 const endUnit = (end) => unitWords(end?.unit || end?.code);
-const isNormal = ({ type }) => !type || hasCode(type, 'normal') || /^normal/i.test(named(type));
+const isNormal = ({ type, text }) => (type ? hasCode(type, 'normal') || /^normal/i.test(named(type)) : !NAMES_LIMIT.test(string(text)));
+/** Whether a value in this range is usual. Beside other words, such as "Adult" or "Reportable", it may not be. */
+const vouches = ({ text }) => !string(text) || NAMES_USUAL.test(text) || Object.keys(rangeInText(string(text))).length > 0;
 
 /** How a value stands to one range: `outside` is "H", "L" or empty. A range for another purpose, such as a toxic one, is not compared. */
 function compare(range, value, unitCode) {
-  const isTarget = isNormal(range) || hasCode(range.type, ...TARGETS);
+  const isTarget = !NAMES_LIMIT.test(string(range.text)) && (isNormal(range) || hasCode(range.type, ...TARGETS));
   const { low, high, isExclusive } = !isTarget ? {} : range.low || range.high ? range : rangeInText(string(range.text));
   const hasSameUnit = (end) => !endUnit(end) || isSameUnit(endUnit(end), value.unit) || (!end.unit && end.code === unitCode);
   const [least, most] = [low, high].map((end) => (isNumber(end?.value) && value.number !== undefined && hasSameUnit(end) ? numeric(end.value) : undefined));
@@ -58,7 +64,7 @@ function compare(range, value, unitCode) {
   return {
     limits: { low: least, high: most },
     outside: smallest > most || isAtLimit(most) ? 'H' : largest < least || isAtLimit(least) ? 'L' : '',
-    isWithin: Boolean(low || high) && (!low || smallest >= least) && (!high || largest <= most),
+    isWithin: Boolean(low || high) && vouches(range) && (!low || smallest >= least) && (!high || largest <= most),
   };
 }
 
@@ -71,8 +77,9 @@ export function judge(source, value) {
     const unit = endUnit(each.high) || endUnit(each.low);
     return unit && unit !== value.unit ? `${between(each)} ${unit}` : between(each);
   };
-  const range = usual.map((each) => [string(each.text) || withUnit(each), usual.length > 1 && list(each.appliesTo).map(named).join(', '),
-    !isNormal(each) && `(${named(each.type)})`].filter(Boolean).join(' ')).filter(Boolean).join(` ${words('chart.or')} `);
+  const withText = (each, text = string(each.text)) => (!text ? withUnit(each) : !between(each) || Object.keys(rangeInText(text)).length ? text : `${withUnit(each)} (${text})`);
+  const range = usual.map((each) => [withText(each), usual.length > 1 && list(each.appliesTo).map(named).join(', '),
+    each.type && !isNormal(each) && `(${named(each.type)})`].filter(Boolean).join(' ')).filter(Boolean).join(` ${words('chart.or')} `);
   // Of several ranges, each is for other people. They judge a value only if they all agree.
   const compared = usual.map((each) => compare(each, value, source.valueQuantity?.code));
   const outside = compared.every((each) => each.outside === compared[0].outside) ? compared[0]?.outside : '';
@@ -81,11 +88,12 @@ export function judge(source, value) {
   const stated = list(source.interpretation);
   // The laboratory's own word comes first. A value outside of its range is flagged even where it says "normal".
   const code = FLAGS.find((flag) => stated.flatMap(codes).includes(flag)) ?? outside;
-  const others = stated.filter((each) => !hasCode(each, ...HARMLESS, ...FLAGS) && !/^normal$/i.test(named(each))).map(named);
+  const addsCritical = (each) => !CRITICAL.includes(code) && NAMES_CRITICAL.test(named(each));
+  const others = stated.filter((each) => addsCritical(each) || (!hasCode(each, ...HARMLESS, ...FLAGS) && !/^normal$/i.test(named(each)))).map(named);
   const flag = unique([code && words(`chart.flag.${code}`), ...others]).join(', ');
   const isJudged = Boolean(flag) || stated.some(named) || isWithin;
   return {
-    limits, range, flag, isJudged, isCritical: CRITICAL.includes(code) || others.some(saysCritical),
+    limits, range, flag, isJudged, isCritical: CRITICAL.includes(code) || stated.some((each) => NAMES_CRITICAL.test(named(each))),
     isUncompared: !isJudged && Boolean(range) && value.number !== undefined && limits.low === undefined && limits.high === undefined,
   };
 }

@@ -1,0 +1,134 @@
+// Charts in which a guess once hid a warning. Each is read on the screen and on paper.
+import assert from 'node:assert/strict';
+import test from 'node:test';
+import { NOW, openChart, sightOf } from './chart_page.mjs';
+
+const ago = (days) => new Date(NOW - days * 86_400_000).toISOString();
+const coded = (text, code, system = 'http://loinc.org') => ({ text, coding: [{ system, code }] });
+const at = (hospital) => (content) => ({ hospital, content });
+const [north, south] = [at('North'), at('South')];
+const result = (code, value, days, flag, [low, high] = [], more = {}) => ({
+  resourceType: 'Observation', status: 'final', code, valueQuantity: { value, unit: 'mmol/L' }, effectiveDateTime: days === null ? undefined : ago(days),
+  interpretation: flag && [{ coding: [{ code: flag }] }], referenceRange: high && [{ low: { value: low }, high: { value: high } }], ...more,
+});
+const order = (text, days, more = {}) =>
+  ({ resourceType: 'MedicationRequest', status: 'active', intent: 'order', authoredOn: ago(days), medicationCodeableConcept: { text }, dosageInstruction: [{ text: 'daily' }], ...more });
+const stop = (text, days, why, changed) => order(text, days, { status: 'stopped', statusReason: { text: why }, meta: changed && { lastUpdated: ago(changed) } });
+const allergy = (code, sign, more = {}) => ({ resourceType: 'AllergyIntolerance', code, reaction: sign && [{ manifestation: [{ text: sign }] }], ...more });
+const [POTASSIUM, TROPONIN] = [coded('Potassium', '2823-3'), coded('Troponin T', '67151-1')];
+const DENIAL = south(allergy(coded('No known allergy', '716186003', 'http://snomed.info/sct'), '', { recordedDate: '2026-12-20' }));
+
+/** The entries in sight on the screen. Paper must have each of them too. */
+async function seen(records, options) {
+  const { page } = await openChart(records, options);
+  const [screen, paper] = [sightOf(page), sightOf(page, 'print')];
+  for (const { name, amount } of screen.entries) assert.ok(paper.entries.some((each) => each.name === name && each.amount === amount), name);
+  return Object.assign(screen.entries.map(({ text }) => text.replace(/, \d\d:\d\d/g, '')), { all: screen.text, paper: paper.text, page });
+}
+async function assertSeen(records, lines, options) {
+  assert.deepEqual([...await seen(records, options)], lines);
+}
+
+test('a usual sodium in urine does not replace a critical one in blood', async () => {
+  const shown = await seen([result(coded('Sodium', '2951-2'), 117, 0.2, 'LL', [135, 145]), result(coded('Sodium', '2955-3'), 62, 0.1, '', [20, 220])].map(south));
+  assert.deepEqual([...shown], ['Danger Sodium 117 mmol/L critically low 135–145 26 Dec 2026 South']);
+  assert.match(shown.paper, /In the usual range \(1\).* Sodium, urine 62 mmol\/L 20–220/);
+});
+
+test('arterial and venous oxygen stay apart, and so do one code from two specimens and two codes of one name', async () => {
+  const oxygen = (kind, code) => coded(`Oxygen [Partial pressure] in ${kind} blood`, code);
+  const from = (display) => ({ specimen: { display } });
+  const shown = await seen([
+    result(oxygen('Arterial', '2703-7'), 49, 2, 'L'), result(oxygen('Venous', '2705-2'), 38, 1), result(coded('Lactate', 'x'), 9, 4, 'H', [], from('CSF')),
+    result(coded('Lactate', 'x'), 1, 3, '', [], from('Plasma')), result(coded('Calcium', '2000-8'), 3, 6, 'H'), result(coded('Calcium', '1994-3'), 1, 5),
+  ].map(south));
+  assert.deepEqual(shown.map((each) => each.replace(/ mmol.*South/, '')), ['Oxygen in venous blood 38', 'Abnormal Oxygen in arterial blood 49', 'Lactate, Plasma 1',
+    'Abnormal Lactate, CSF 9', 'Calcium 1 test code 1994-3', 'Abnormal Calcium 3 test code 2000-8']);
+});
+
+test('an undated result is neither older nor newer', () => assertSeen([result(TROPONIN, 9, 4), result(TROPONIN, 840, null, 'HH', [], { meta: { lastUpdated: ago(9) } })].map(south),
+  ['Danger Troponin T 840 mmol/L critically high none given date not stated South', 'Troponin T 9 mmol/L none given 22 Dec 2026 South']));
+
+test('a critical result stays in sight beside a newer one', () => assertSeen([north(result(POTASSIUM, 7, 2, 'HH')), south(result(POTASSIUM, 4, 1, 'N'))],
+  ['Danger Potassium 7 mmol/L critically high none given 24 Dec 2026 North newer: 4 mmol/L (25 Dec 2026, South)']));
+
+test('a future date is marked, and hides nothing', () => assertSeen([result(POTASSIUM, 6, 1, 'H'), result(POTASSIUM, 4, -13000, 'N')].map(north),
+  ['Abnormal Potassium 6 mmol/L high none given 25 Dec 2026 North', 'Check Potassium 4 mmol/L none given 30 Jul 2062 North dated in the future']));
+
+test('a medicine names the stop at another hospital with its reason, whichever order is newer', async () => {
+  for (const days of [120, 10]) {
+    const [current] = await seen([north(order('Apixaban 5 mg', 30)), south(stop('Apixaban 5 mg', days, 'Bleeding ulcer. Do not restart', 3))]);
+    assert.equal(current, 'Check Apixaban 5 mg daily 26 Nov 2026 North stopped at South: Bleeding ulcer. Do not restart');
+  }
+});
+
+test('a stop is in sight with its reason and without an invented day, unless it is known to be over a year old', async () => {
+  const shown = await seen([stop('Ramipril', 20, 'Angioedema', 2), stop('Spironolactone', 900, 'Hyperkalaemia'), stop('Digoxin', 900, 'Nausea', 800)].map(south));
+  assert.deepEqual([...shown], ['Ramipril daily ordered 6 Dec 2026 South stopped Angioedema', 'Spironolactone daily ordered 9 Jul 2024 South stopped Hyperkalaemia']);
+  assert.match(shown.page.all('.rest')[0].wording, /ended: Digoxin, Nausea/);
+});
+
+test("today's result comes before old mild ones, with an earlier range and only its own hospital", () => assertSeen(
+  [north(result(coded('Urate', '3084-1'), 7, 40, '', [2, 6])), north(result(POTASSIUM, 4.4, 40, '', [3.5, 5.1])), south(result(POTASSIUM, 7.2, 0.1))],
+  ['Check Potassium 7.2 mmol/L earlier range: 3.5–5.1 (16 Nov 2026, North) 26 Dec 2026 South above the range of an earlier result up from 4.4 (16 Nov 2026, North)',
+    'Abnormal Urate 7 mmol/L high 2–6 16 Nov 2026 North']));
+
+test('each dose names only its own hospital', () => assertSeen([north(order('Levothyroxine 50', 90)), south(order('Levothyroxine 100', 5))], [
+  'Check Levothyroxine 100 daily 21 Dec 2026 South also current: Levothyroxine 50 (North)', 'Check Levothyroxine 50 daily 27 Sept 2026 North also current: Levothyroxine 100 (South)']));
+
+test('"no known allergy" names its hospital and day, and is not said while anything is missing', async () => {
+  await assertSeen([DENIAL], ['No known allergy · South, 20 Dec 2026']);
+  const gap = (cause, types = []) => ({ incomplete: [{ member: 'North', cause, types }] });
+  for (const [more, options, said] of [
+    [[north(allergy({ text: 'Penicillin' }))], { silent: 'North' }, 'Allergies incomplete: North does not answer'], [[], gap('copying'), 'Allergies incomplete: North is still copying'],
+    [[], gap('of a later release', ['AllergyIntolerance']), 'Allergies incomplete: some of North are missing'], [[], { unopened: 1 }, 'Allergies incomplete: 1 record is not opened'],
+    [[north(allergy({ text: 'Penicillin' }))], {}, 'Penicillin'],
+  ]) {
+    const { all, paper } = await seen([DENIAL, south(allergy({ text: 'NKDA' })), ...more], options);
+    for (const text of [all, paper]) assert.ok(text.includes(said) && !/No known|NKDA/.test(text), text);
+  }
+  assert.match((await seen([DENIAL], gap('refused', ['Observation']))).all, /No known allergy.*Results incomplete/);
+});
+
+test('entries with one general code keep their own names and reactions', async () => {
+  const problem = (text) => ({ resourceType: 'Condition', code: coded(text, 'D68.59', 'icd-10'), recordedDate: '2020' });
+  const refuted = allergy(coded('Latex', 'UNK'), '', { verificationStatus: { coding: [{ code: 'refuted' }] } });
+  await assertSeen([allergy(coded('Penicillin', 'UNK'), 'Anaphylaxis'), allergy(coded('Strawberries', 'UNK'), 'Itching'), refuted,
+    problem('Protein C deficiency'), problem('Antithrombin deficiency')].map(north),
+  ['Penicillin: Anaphylaxis', 'Strawberries: Itching', 'Antithrombin deficiency since 2020', 'Protein C deficiency since 2020']);
+});
+
+test('a medicine that the patient reports taking is current', async () => {
+  const { page } = await openChart([north(order('Rivaroxaban', 5, { intent: 'plan', reportedBoolean: true }))]);
+  assert.deepEqual(sightOf(page).entries.map(({ group, text }) => [group, text]), [['current', 'Rivaroxaban daily 21 Dec 2026 North reported as taken']]);
+});
+
+test('a value may be the text of the reason for its absence', () => assertSeen(
+  [north(result({ text: 'INR' }, undefined, 1, '', [], { valueQuantity: undefined, dataAbsentReason: coded('6.8 RATIO', 'as-text') }))], ['INR 6.8 RATIO none given 25 Dec 2026 North']));
+
+test('a range with a name shows its numbers, and a critical range makes no value usual', () => {
+  const named = (text, value, low, high, name) => north(result({ text }, value, 1, '', [], { referenceRange: [{ low: { value: low }, high: { value: high }, text: name }] }));
+  return assertSeen([named('Systolic', 186, 70, 200, 'Critical Range'), named('Digoxin', 3.1, 0.8, 2, 'Therapeutic'), named('Urea', 5, 1, 99, 'Reportable')], [
+    'Abnormal Digoxin 3.1 mmol/L high 0.8–2 (Therapeutic) 25 Dec 2026 North', 'Check Systolic 186 mmol/L 70–200 (Critical Range) 25 Dec 2026 North not compared with its range',
+    'Urea 5 mmol/L 1–99 (Reportable) 25 Dec 2026 North']);
+});
+
+test('two blood pressures of one day are never mixed', async () => {
+  const part = (code, value) => result(coded(code === '8480-6' ? 'Systolic' : 'Diastolic', code), value, 1, '', [], { effectiveDateTime: '2026-12-25' });
+  const shown = await seen([part('8480-6', 210), part('8462-4', 120), part('8480-6', 110), part('8462-4', 70)].map(north));
+  assert.deepEqual(shown.map((each) => each.split(' mmol')[0]), ['Diastolic 120', 'Diastolic 70', 'Systolic 110', 'Systolic 210']);
+});
+
+test('the banner says who is an inpatient now', async () => {
+  const stay = (status, code, period) => ({ resourceType: 'Encounter', status, class: { code }, period });
+  await assertSeen([south(stay('in-progress', 'IMP', { start: '2026-12-22' })), north(stay('finished', 'IMP')), north(stay('in-progress', 'AMB')),
+    north(stay('in-progress', 'IMP', { start: '2020', end: '2021' }))], ['Inpatient at South · since 22 Dec 2026']);
+});
+
+test('the chart has a button to print it, and only paper has the time of printing', async () => {
+  const { page } = await openChart([DENIAL]);
+  document.body.append(page);
+  globalThis.print = () => document.defaultView.dispatchEvent(new document.defaultView.Event('beforeprint'));
+  page.all('[id=print-chart]')[0].happens('click');
+  assert.deepEqual(['screen', 'print'].map((medium) => /Printed 26 Dec 2026, \d\d:\d\d/.test(sightOf(page, medium).text)), [false, true]);
+});
