@@ -49,6 +49,7 @@ from caretrace.protocol.codes import EMERGENCY_PURPOSE
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.receipt import ReceiptError
 from caretrace.protocol.refusals import WITHHELD
+from caretrace.protocol.study import EXPORT_ACTION
 from caretrace.protocol.transaction import sign_body, transaction_id
 from cli.command import Answer, Verb
 from cli.layout import facts, printable, table
@@ -213,8 +214,17 @@ class ExportedFile:
             for log in each.logs:
                 name = f"{quote(each.member, safe='')}-{quote(log, safe='')}.proof"
                 write_private(folder / name, msgspec.json.encode(found.proofs[each.member, log]), replace=True)
-        self._write_json("looks.json", found.fields)
         text = click.unstyle(answer_list(self._session, found, "table", is_unfolded=True).text)
+        listed = found.fields
+        for row in listed["looks"]:
+            # As in the trail, the line of a study's export names no patient. Released verifiers reject it otherwise.
+            row["entries"] = [
+                each | {"patient": None}
+                if (each["action"], each.get("patient")) == (EXPORT_ACTION, self._patient)
+                else each
+                for each in row["entries"]
+            ]
+        self._write_json("looks.json", listed)
         write_private(self._folder / "looks.txt", f"{printable(text)}\n".encode(), replace=True)
         return len(found.entries), failure
 

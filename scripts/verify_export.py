@@ -317,6 +317,12 @@ def check_looks(network: Network, folder: Path, trail: list[Line], patient: byte
         for lines in (own, accesses)
     )
     need(shown == due, "looks.json has other accesses than trail.json")
+    exports = Counter(each["transaction"] for each in entries if each["action"] == "export-for-study")
+    pulls = (line for line in trail if (line["action"], line.get("detail")) == ("pull-cohort", "export"))
+    need(
+        all(exports[line["transaction"]] for line in pulls),
+        "looks.json lacks an export for a study that trail.json has",
+    )
     for about in listed["logs"]:
         if not about["checked"]:
             yield f"The own log of {about['member']!a} is not checked. Its state in looks.json: {about['state']!a}."

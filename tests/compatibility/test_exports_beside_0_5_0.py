@@ -3,6 +3,7 @@
 import json
 import os
 import subprocess
+import sys
 
 import pytest
 
@@ -10,7 +11,7 @@ from tests.compatibility.test_old_program_on_version_3 import move_to
 from tests.support.operated_nodes import operated
 from tests.support.past_release import VERSION_3, past_release
 from tests.support.patience import PATIENCE_S
-from tests.support.studies import NAMED_RECORD, Studies
+from tests.support.studies import NAMED_RECORD, Studies, result
 
 pytestmark = pytest.mark.long
 
@@ -40,15 +41,16 @@ def test_it_proves_and_exports_her_trail_withdraws_and_cannot_approve_a_plan(tmp
         old("patient register --as pia --node north")
         old(f"record import {NAMED_RECORD} --patient pia --node north")
         old("consent research set --as pia --permission GRU --node north")
-        for number in range(5):
-            world.patient(str(number))
+        # The first would get pia's number.
+        for other in [world.patient(str(number)) for number in range(6)][1:]:
+            world.file(other, result("r"))
         move_to(network.chain, 4)
         network.chain.order()
         study = world.do(world.registering("--include loinc:4548-4"))["study"]
         approving = f"study approve {study} --protocol {world.protocol}"
         assert old(f"{approving} --as board --node south", 1)["error"]["code"] == "study.plan_not_signed"
         world.do(approving, "board")
-        assert world.do(f"study export {study} --out {tmp_path}/data")["records"] == 1
+        assert world.do(f"study export {study} --out {tmp_path}/data")["records"] == 6
 
         proved = old("audit patient pia --prove --node south")
         old(f"patient export --as pia --out {tmp_path}/export --node north")
@@ -57,6 +59,9 @@ def test_it_proves_and_exports_her_trail_withdraws_and_cannot_approve_a_plan(tmp
         assert (line["action"], line["detail"], proved["complete"]) == ("pull-cohort", "export", True)
         assert line["transaction"] in "".join(each.read_text() for each in (tmp_path / "export").glob("*.json"))
         run(release.python, tmp_path / "export" / "verify_export.py", tmp_path / "export")
+        world.network.ask(*f"patient export --as pia --out {tmp_path}/new --node north".split())
+        run(sys.executable, tmp_path / "new" / "verify_export.py", tmp_path / "new")
+        run(release.python, tmp_path / "export" / "verify_export.py", tmp_path / "new")
         for words in (
             "audit patient pia",
             "audit patient pia --looks",
