@@ -18,7 +18,7 @@ from caretrace.client.http import Json
 from caretrace.keys.private_file import write_private
 from cli.layout import printable
 from node.research.code_names import credits_for, name_of
-from node.research.deidentify import TYPES, Resource, codes_of, terms_at, to_json, values_in
+from node.research.deidentify import TYPES, UNIT_PREFIX, Resource, codes_of, terms_at, to_json, values_in
 from node.research.sealed_views import PatientViews
 
 NOTICE = (
@@ -34,13 +34,13 @@ MEANINGS = {
     "visit": "the same for all records of one visit",
     "date": "when it happened or began. See plan.dates in manifest.json. Only a year if the record has no day",
     "end": "when it ended",
-    "status": "FHIR's statuses, joined by |. Check it: refuted, not-done and entered-in-error are no facts",
+    "status": "FHIR's statuses, joined by |. Check it: refuted, not-done and cancelled are no facts",
     "code": "what it is about, with the prefix of its code system",
     "other_codes": "further codes of the same thing, joined by |",
     "comparator": "<, <=, >= or >, if the value is a limit",
     "value": "a number, rounded to four digits",
     "unit": "in UCUM",
-    "value_code": "a result or conclusion that is a code, true, false, or a ratio such as 1:160",
+    "value_code": "a result or conclusion that is a code, true, false, a ratio such as 1:160, or a range such as 2..5",
     "low": "the lower end of the normal range, in the same unit",
     "high": "the upper end of the normal range, in the same unit",
     "flag": "HL7's interpretation, such as H or L",
@@ -123,6 +123,7 @@ class DataSet:
     ) -> Json:
         """Replace the tables, and return the manifest. ``names`` are the hospitals' names for codes."""
         new, left_out, pseudonyms = self._new_folder(), Counter[str](), list[str]()
+        gaps = Counter[tuple[str, ...]]()
         try:
             with ExitStack() as files:
                 tables = _Tables(new, files)
@@ -130,7 +131,8 @@ class DataSet:
                     pseudonyms.append(pseudonym)
                     tables.add(pseudonym, by_hospital)
                     for views in by_hospital.values():
-                        left_out.update(views.left_out)
+                        left_out.update(views.reasons)
+                        gaps.update({(gap.member, gap.cause, *gap.types) for gap in views.incomplete})
         except BaseException:
             # They may have rows of a patient who withdraws before the next attempt.
             shutil.rmtree(new)
@@ -138,6 +140,13 @@ class DataSet:
         named = [(code, *(name_of(code) or _hospitals_name(names.get(code)))) for code in sorted(tables.codes)]
         _write_csv(new / "codes.csv", COLUMNS["codes"], named)
         about |= {"left_out": dict(left_out), "credits": credits_for({source for *_, source in named})}
+        about["unknown_units"] = sorted(
+            name.removeprefix(UNIT_PREFIX) for name in names if name.startswith(UNIT_PREFIX)
+        )
+        about["incomplete"] = [
+            {"member": member, "cause": cause, "types": types, "patients": count}
+            for (member, cause, *types), count in sorted(gaps.items())
+        ]
         return self._finish(new, pseudonyms, about, about["transactionTime"])
 
     def keep_only(self, remaining: Collection[str], time: str) -> Json:
@@ -246,7 +255,7 @@ class _Tables:
         person = {"resourceType": "Patient", "id": pseudonym, **band, "gender": sex or "unknown"}
         self._write("Patient", person, [{"patient": pseudonym, "age": age, "sex": sex}])
         for hospital, views in by_hospital.items():
-            for view in views.resources:
+            for view in views.views:
                 try:
                     kind, rows = TYPES[TYPES.index(view["resourceType"])], list(_rows(view, pseudonym, hospital))
                 except (AttributeError, KeyError, TypeError, ValueError):
@@ -319,6 +328,11 @@ def _result(result: Resource) -> Json:
         row[end] = limit.get("value", "") if limit.get("code", unit) == unit else ""
     if "valueBoolean" in result:
         row["value_code"] = str(result["valueBoolean"]).lower()
+    if span := result.get("valueRange"):
+        ends = (span.get(end) for end in ("low", "high"))
+        row["value_code"] = "..".join(
+            f"{each['value']} {each.get('code', '')}".strip() if each else "" for each in ends
+        )
     if ratio := result.get("valueRatio"):
         sides = (ratio["numerator"], ratio["denominator"])
         row["value_code"] = ":".join(

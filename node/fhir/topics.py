@@ -613,7 +613,8 @@ def _index() -> dict[str, list[tuple[str, list[tuple[_Phrase, str]]]]]:
 #
 # ICD-10-CM and ICD-9-CM (US National Center for Health Statistics), and ICD-10-PCS, HCPCS Level II and MS-DRG (US
 # Centers for Medicare & Medicaid Services) are in the public domain. ``loinc_types.json`` has LOINC's licence.
-# SNOMED CT, RxNorm, CPT and ATC have licences of their own, so their codes are left out.
+# SNOMED CT, RxNorm and CPT have licences of their own, so their codes are left out. Of ATC, the table only refers to
+# groups of medicines by their codes.
 #
 # An entry is the beginning of a code without its point, or a range of beginnings. ``?`` is any character.
 
@@ -677,6 +678,16 @@ _CODES = {
         "SICKLE": "J0791 S3850",
         "genetics": "G9143 S0265 S3800-S3870",
     },
+    "ATC": {
+        "HIV": "J05AE0 J05AE10 J05AF09 J05AF13 J05AG J05AJ J05AR J05AF01-J05AF07 J05AX07-J05AX09 J05AX12 J05AX23 "
+        "J05AX29 J05AX31",
+        "PSY": "N05A N05B N06A N06BA N06C",
+        "COGN": "N06D",
+        "ETHUD": "N07BB",
+        "OPIOIDUD": "N07BC",
+        "SEX": "G02B G03A G03G G03XB G04BE",
+        "SICKLE": "B06AX01 B06AX03",
+    },
     "MS-DRG": {
         "HIV": "969 970 974-977",
         "PSY": "876 880-887",
@@ -687,7 +698,7 @@ _CODES = {
 }
 _LOINC_OF = {
     "HIV": "5221-7 7917-8 7918-6 9836-8 20447-9 24013-5 25836-8 25842-6 29541-0 29893-5 31201-7 48345-3 56888-1 "
-    "62469-2 75622-1 80203-3 89365-1",
+    "62469-2 75622-1 80203-3 89365-1 24467-3 8123-2 54218-3",
     "PSY": "44249-1 44261-6 55757-9 55758-7 69737-5 70274-6 89204-2 89206-7",
     "COGN": "72106-8",
     "ETHUD": "72109-2 75626-2",
@@ -702,12 +713,13 @@ _SYSTEMS = {
     "ICD-9": r"icd-?9|\bi9|\.113883\.6\.(?:2|42|103)\Z",
     "HCPCS": r"hcpcs|\.113883\.6\.(?:14|285)\Z",
     "MS-DRG": r"ms-?drg",
+    "ATC": r"\batc\b|\.113883\.6\.73\Z",
 }
 _SYSTEM = re.compile("|".join(f"({each})" for each in _SYSTEMS.values()), re.IGNORECASE)
 _DIAGNOSIS = re.compile(r"[A-TV-Z][0-9][0-9AB](?:\.?[0-9A-Z]{1,4})?")
 _AFTER_DIAGNOSIS = "+*!†-. "
 """Marks of ICD-10, such as in F32.-, and the blanks that databases add."""
-_RANGE = re.compile(r"([A-Z]?)([0-9]+)-\1([0-9]+)(.*)")
+_RANGE = re.compile(r"((?:[A-Z][0-9]{2}[A-Z]{2}|[A-Z])?)([0-9]+)-\1([0-9]+)(.*)")
 
 
 def _topics_of_code(system: str, code: str) -> list[str]:

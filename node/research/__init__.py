@@ -4,7 +4,9 @@
 |---|---|
 | ``study`` | matches patients' sealed rules with studies, and counts who joins |
 | ``sealed_research`` | seals and opens research choices, without I/O. Wallets use it too |
-| ``codes`` | the codes, units and words that a study may get |
+| ``codes`` | the codes and words that a study may get |
+| ``units`` | reads units as laboratories write them |
+| ``private_topics`` | finds codes without names that may tell of a sensitive topic, without I/O |
 | ``deidentify`` | builds a record's view from an allow list, without I/O. Wallets use it too |
 | ``sealed_views`` | signs, seals and opens views, without I/O. Wallets use it too |
 | ``study_records`` | opens this member's records for a study |

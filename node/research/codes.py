@@ -1,4 +1,4 @@
-"""The codes, units and words that a study may get, and how hospitals write them.
+"""The codes and words that a study may get, and how hospitals write them.
 
 Everything here is a closed list or has a strict form, so it cannot carry a name. This module does no I/O.
 """
@@ -59,7 +59,15 @@ _ATC = CodeSystem("atc:", _like(r"[A-Z](\d\d([A-Z]([A-Z](\d\d)?)?)?)?"))
 _VERIFIED = _among("unconfirmed provisional differential confirmed refuted entered-in-error")
 _CLINICAL = _among("active recurrence relapse inactive remission resolved")
 _FLAGS = _among("N A AA H HH HU L LL LU POS NEG DET ND IND S I R RR NR WR")
+NEWER_SYSTEMS = {
+    "http://fhir.de/CodeSystem/bfarm/ops": CodeSystem("ops:", _like(r"[135689]-\d\d[\dA-Z](\.[\dA-Z]{1,2})?")),
+    "http://www.cms.gov/Medicare/Coding/ICD10": CodeSystem("pcs:", _like(r"[\dB-DF-HX][\dA-HJ-NP-Z]{6}")),
+    "http://www.ama-assn.org/go/cpt": CodeSystem("cpt:", _like(r"\d{4}[\dFTU]")),
+    "http://hl7.org/fhir/sid/ndc": CodeSystem("ndc:", _like(r"\d{4,5}-\d{3,4}-\d\d?|\d{11}")),
+}
+"""The code systems that programs of 0.6.0 do not know. They reject an export that has one."""
 SYSTEMS: dict[str, CodeSystem] = {
+    **NEWER_SYSTEMS,
     LOINC: CodeSystem("loinc:", _is_loinc),
     SNOMED: CodeSystem("sct:", _is_snomed),
     "http://hl7.org/fhir/sid/icd-10": _ICD,
@@ -93,6 +101,10 @@ _OTHER_ADDRESSES = {
     _OID + "6.88": "http://www.nlm.nih.gov/research/umls/rxnorm",
     _OID + "12.292": "http://hl7.org/fhir/sid/cvx",
     "http://fhir.de/CodeSystem/dimdi/icd-10-gm": "http://fhir.de/CodeSystem/bfarm/icd-10-gm",
+    _OID + "6.4": "http://www.cms.gov/Medicare/Coding/ICD10",
+    _OID + "6.12": "http://www.ama-assn.org/go/cpt",
+    _OID + "6.69": "http://hl7.org/fhir/sid/ndc",
+    "http://fhir.de/CodeSystem/dimdi/ops": "http://fhir.de/CodeSystem/bfarm/ops",
     "http://fhir.de/CodeSystem/dimdi/atc": "http://fhir.de/CodeSystem/bfarm/atc",
     "http://hl7.org/fhir/v2/0078": _HL7 + "v2-0078",
     "http://hl7.org/fhir/observation-category": _HL7 + "observation-category",
@@ -122,7 +134,9 @@ def valid_code(system: str, typed: str) -> str | None:
         # Marks for the cause and the manifestation of a disease, and for a missing last digit.
         code = code.rstrip("†*!+-.")
         code = f"{code[:3]}.{code[3:]}" if code[3:].isdecimal() else code
-    return code if is_code(code) else None
+    if not is_code(code):
+        return None
+    return code.lower() if prefix == "ops:" else code
 
 
 # --- Results in words -------------------------------------------------------------------------------------------------
@@ -151,44 +165,3 @@ RESULT_NAMES = {f"sct:{code}": words.partition("|")[0] for code, words in _WORDS
 def result_code(text: str) -> str | None:
     """Return the SNOMED CT code of a result that is exactly one of the usual words, in English or German."""
     return _RESULTS.get(" ".join(text[:40].lower().replace("-", " ").split()).rstrip(".")) if len(text) <= 40 else None
-
-
-# --- Units ------------------------------------------------------------------------------------------------------------
-
-
-UCUM = "http://unitsofmeasure.org"
-_ATOM = _like(
-    r"(|%|1|10|100|10[*^]-?\d\d?|(24|12)?h|min|d|wk|mo|a|Cel|deg|mm\[Hg\]|cm\[H2O\]"
-    r"|\[(degF|lb_av|oz_av|in_i|pH|ppm|HPF|LPF)\]"
-    r"|[fpnumcdkM]?(g|[Ll]|m|s|mol|eq|osm|U|\[[iI]U\]|kat|Pa|Hz|V|Gy|Bq|cal|J)-?[123]?)"
-)
-_NOTES = frozenset({"{1.73_m2}", "{score}", "{#}", "{creat}", "{INR}", "{ratio}", "{titer}", "{copies}", "{cells}"})
-_NOTE = re.compile(r"\{[^{}]*\}")
-_SPELLINGS = (
-    ("[µμ]", "u"),
-    ("²", "2"),
-    ("mm ?Hg", "mm[Hg]"),
-    (r"(?<!\[)I[UE]", "[IU]"),
-    ("Eq", "eq"),
-    ("Osm", "osm"),
-    ("°C", "Cel"),
-    ("°F", "[degF]"),
-    (r"\A(bpm|beats/min(ute)?|breaths/min(ute)?)\Z", "/min"),
-    (r"\Asec\Z", "s"),
-    (r"\A[x\u00d7] ?(?=10)", ""),
-)
-
-
-@lru_cache(maxsize=1024)
-def valid_unit(typed: str) -> str | None:
-    """Return a unit in UCUM, without notes of free text; None if it has a part that is no known unit."""
-    unit = _NOTE.sub(lambda note: note[0] if note[0] in _NOTES else "", typed.strip())
-    for spelling, ucum in _SPELLINGS:
-        unit = re.sub(spelling, ucum, unit)
-    atoms = re.split("[./]", without_notes(unit))
-    return unit if len(atoms) <= 4 and all(map(_ATOM, atoms)) else None
-
-
-def without_notes(unit: str) -> str:
-    """Return a unit without its notes in braces."""
-    return _NOTE.sub("", unit)

@@ -7,7 +7,7 @@ import re
 from collections.abc import Collection, Iterable, Sequence
 
 from node.fhir.people import SEXES
-from node.research.codes import SYSTEMS, valid_code
+from node.research.codes import NEWER_SYSTEMS, SYSTEMS, valid_code
 from node.research.deidentify import AGE_MAX, Resource, codes_of, terms_at
 
 AGE_BANDS = (0, 1, 5, 10, 15, 18, *range(25, AGE_MAX + 2, 5))
@@ -15,9 +15,13 @@ AGE_BANDS = (0, 1, 5, 10, 15, 18, *range(25, AGE_MAX + 2, 5))
 CATEGORY_OF = {"icd10": "condition", "atc": "medication", "rxnorm": "medication", "cvx": "immunization"}
 """The category that a study must read to find the codes of a system."""
 
-_SYSTEM_OF = {prefix.removesuffix(":"): system for system, (prefix, _) in SYSTEMS.items() if prefix}
+_SYSTEM_OF = {
+    prefix.removesuffix(":"): system
+    for system, (prefix, _) in SYSTEMS.items()
+    if prefix and system not in NEWER_SYSTEMS
+}
 _OTHER_NAMES = {"snomed": "sct", "snomedct": "sct", "icd": "icd10", "gender": "sex"}
-_NOT_FACTS = frozenset({"entered-in-error", "refuted", "not-done", "not-taken", "cancelled"})
+_NOT_FACTS = frozenset({"refuted", "not-done", "not-taken", "cancelled"})
 
 
 def parse_criterion(text: str) -> tuple[str, ...]:

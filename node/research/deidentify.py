@@ -15,19 +15,11 @@ from typing import Any
 import msgspec
 
 from caretrace.protocol.study import Dates
+from node.fhir.classification import is_withdrawn
 from node.fhir.elements import FhirError, definition_of, parse_span_ms, values_at
 from node.fhir.file_formats import in_r4, resource_in
-from node.research.codes import (
-    LOINC,
-    SNOMED,
-    SYSTEMS,
-    UCUM,
-    known_system,
-    result_code,
-    valid_code,
-    valid_unit,
-    without_notes,
-)
+from node.research.codes import LOINC, NEWER_SYSTEMS, SNOMED, SYSTEMS, known_system, result_code, valid_code
+from node.research.units import PER_YEAR, UCUM, valid_unit, without_notes
 
 Resource = dict[str, Any]
 LocalCodes = Mapping[tuple[str, str], str]
@@ -40,7 +32,7 @@ to_json = msgspec.json.Encoder(decimal_format="number").encode
 # adding one to this list passes nothing on.
 
 
-_VALUE = "valueQuantity valueCodeableConcept valueBoolean valueInteger valueRatio"
+_VALUE = "valueQuantity valueCodeableConcept valueBoolean valueInteger valueRatio valueRange"
 _WHEN = "effectiveDateTime effectivePeriod"
 _STATES = "clinicalStatus verificationStatus"
 _LIST = {
@@ -58,10 +50,11 @@ _LIST = {
     "Encounter": "status class type period",
     "Period": "start end",
     "Ratio": "numerator denominator",
+    "Range": "low high",
 }
 ALLOWED = {name: tuple(elements.split()) for name, elements in _LIST.items()}
-TYPES = tuple(name for name in ALLOWED if "." not in name and name not in ("Period", "Ratio"))
-_CODED_BY = ("code", "vaccineCode", "medicationCodeableConcept", "type")
+TYPES = tuple(name for name in ALLOWED if "." not in name and name not in ("Period", "Ratio", "Range"))
+CODED_BY = ("code", "vaccineCode", "medicationCodeableConcept", "type")
 # Without one of these, a refuted diagnosis would read like a true one.
 _MODIFIERS = ("status", "verificationStatus", "doNotPerform")
 
@@ -69,12 +62,19 @@ RECORD_BYTES_MAX = 1 << 20
 """Larger records are letters or pictures, and are not opened."""
 AGE_MAX = 89
 SHIFT_DAYS_MAX = 365
+_AGE_LIMITS = {unit: AGE_MAX * count for unit, count in PER_YEAR.items()}
 _UNITLESS_MAX = 1000
 _CODE_LENGTH_MAX = 64
 _NAME_BYTES_MAX = 200
 _DIGITS = Context(prec=4)
 _NUMBER = re.compile(r"-?\d{1,18}(\.\d{1,24})?([eE][+-]?\d{1,2})?", re.ASCII)
+# A comma before three digits may separate thousands, so that is no number.
+_NUMBER_IN_WORDS = re.compile(r"\s*([<>]=?|[≤≥])?\s*(-?\d{1,9}(?:\.\d{1,9}|,\d\d?)?)(?:\s+(\S{1,24}))?\s*", re.ASCII)
+_AGE_CODES = frozenset({"30525-0", "21612-7", "29553-5", "21611-9", "63932-8", "397669002", "424144002"})
+_AGE_WORD = re.compile(r"\b(?:age|alter|lebensalter)\b", re.IGNORECASE)
 
+UNIT_PREFIX = "unit:"
+"""Marks a unit that did not pass, among the ``names``."""
 NO_VIEW = "records of a type without a view, such as letters and pictures"
 
 
@@ -104,13 +104,21 @@ class Deidentifier:
 
     Attributes:
         left_out: how often something that the study might miss was not passed on, by reason.
-        names: the codes that passed, with the hospital's names for them. Only those of many patients are given out.
+        names: the codes that passed, with the hospital's names for them, and the units that did not. Only those of
+            many patients are given out.
     """
 
     def __init__(
-        self, secret: bytes, dates: Dates, today: date, numbers: Iterable[str] = (), local: LocalCodes | None = None
+        self,
+        secret: bytes,
+        dates: Dates,
+        today: date,
+        numbers: Iterable[str] = (),
+        local: LocalCodes | None = None,
+        born: str = "",
     ) -> None:
-        """``numbers`` are the hospital's numbers of the patient. They do not pass, even in the place of a code."""
+        """The patient's ``numbers`` do not pass, even in the place of a code. Nor does the day of birth, ``born``."""
+        self._born = born
         self._secret, self._dates, self._today, self._local = secret, dates, today, local or {}
         self._shift = timedelta(1 + int.from_bytes(keyed(secret, b"shift")[:8]) % SHIFT_DAYS_MAX)
         self._numbers = {digits for each in numbers if len(digits := _digits(each.rpartition("|")[2])) >= 5}
@@ -124,7 +132,13 @@ class Deidentifier:
         if kind not in TYPES:
             self.left_out[NO_VIEW] += 1
             return None
-        view = self._element(_with_contained_medicine(source), kind) or {}
+        if is_withdrawn(source):
+            self.left_out["records that were entered in error"] += 1
+            return None
+        if source.get("focus"):
+            self.left_out["results about somebody or something else, such as a donor"] += 1
+            return None
+        view = self._element(with_contained_medicine(source), kind) or {}
         if _is_modified(source) or any(name in source and name not in view for name in _MODIFIERS):
             self.left_out["records with an unknown status or modifier"] += 1
             return None
@@ -156,7 +170,7 @@ class Deidentifier:
         defined, view = definition_of(kind), Resource()
         assert defined is not None, "the allow list names types of R4"
         has_result = "valueQuantity" in ALLOWED[kind]
-        source = _with_coded_result(source) if has_result else source
+        source = _with_coded_result(_with_number(source)) if has_result else source
         if "effectiveInstant" in source:
             source = {"effectiveDateTime": source["effectiveInstant"]} | source
         for name in filter(source.__contains__, ALLOWED[kind]):
@@ -164,10 +178,12 @@ class Deidentifier:
             found = (self._value(each, element.type, element.codes) for each in values_at(source, name))
             if values := [each for each in found if each is not None]:
                 view[name] = values if element.is_list else values[0]
+        if has_result and _tells_high_age(source, view):
+            view = {name: value for name, value in view.items() if not name.startswith("value")}
         if has_result and (
             lost := next((name for name in source if name.startswith("value") and name not in view), "")
         ):
-            is_number = lost in ("valueQuantity", "valueInteger")
+            is_number = lost in ("valueQuantity", "valueInteger", "valueRange")
             self.left_out[
                 "numbers with an unknown unit, or that may identify" if is_number else "results in words"
             ] += 1
@@ -185,14 +201,14 @@ class Deidentifier:
             case "dateTime":
                 day = self._date(str(value))
                 if day is None:
-                    self.left_out["dates that are not valid, or that tell a high age"] += 1
+                    self.left_out["dates that are not valid, or that tell a high age or a birthday"] += 1
                 return day
         return self._complex(value, kind) if isinstance(value, dict) else None
 
     def _complex(self, value: Resource, kind: str) -> Resource | None:
         match kind:
             case "Quantity":
-                return _quantity(value)
+                return self._quantity(value)
             case "Coding":
                 return self._coding(value)
             case "CodeableConcept":
@@ -200,7 +216,19 @@ class Deidentifier:
                 codings = {(each["system"], each["code"]): each for each in found if each}
                 return {"coding": list(codings.values())} if codings else None
         view = self._element(value, kind) if kind in ALLOWED else None
-        return None if kind == "Ratio" and len(view or ()) < 2 else view
+        return None if kind in ("Ratio", "Range") and len(view or ()) < _stated_parts(value, kind) else view
+
+    def _quantity(self, source: Resource) -> Resource | None:
+        written = [str(source[name])[:_CODE_LENGTH_MAX] for name in ("code", "unit") if name in source] or [""]
+        unit = next((each for each in map(valid_unit, written) if each is not None), None)
+        if unit is None:
+            self.names.add((UNIT_PREFIX + written[0].encode(errors="replace").decode(), ""))
+            return None
+        value, comparator = _number(source.get("value"), without_notes(unit)), source.get("comparator")
+        if value is None or comparator not in (None, "<", "<=", ">=", ">"):
+            return None
+        view: Resource = {"value": value, **({"comparator": comparator} if comparator else {})}
+        return view | ({"unit": unit, "system": UCUM, "code": unit} if unit else {})
 
     def _coding(self, source: Resource) -> Resource | None:
         address, typed = str(source.get("system", "")), str(source.get("code", ""))[:_CODE_LENGTH_MAX]
@@ -227,19 +255,8 @@ class Deidentifier:
         if not -1 <= self._today.year - day.year <= AGE_MAX:
             return None
         if self._dates == "exact":
-            return re.sub(r"\.\d+", "", text)
+            return None if day.isoformat() == self._born[:10] and len(text) >= 10 else re.sub(r"\.\d+", "", text)
         return str(day.year) if self._dates == "year" or len(text) < 10 else (day - self._shift).isoformat()
-
-
-def _quantity(source: Resource) -> Resource | None:
-    written = [str(source[name])[:_CODE_LENGTH_MAX] for name in ("code", "unit") if name in source] or [""]
-    unit = next((each for each in map(valid_unit, written) if each is not None), None)
-    value = None if unit is None else _number(source.get("value"), without_notes(unit))
-    comparator = source.get("comparator")
-    if value is None or comparator not in (None, "<", "<=", ">=", ">"):
-        return None
-    view: Resource = {"value": value, **({"comparator": comparator} if comparator else {})}
-    return view | ({"unit": unit, "system": UCUM, "code": unit} if unit else {})
 
 
 def _number(value: Any, unit: str) -> Decimal | None:
@@ -247,7 +264,7 @@ def _number(value: Any, unit: str) -> Decimal | None:
     if not _NUMBER.fullmatch(str(value)):
         return None
     number = Decimal(str(value))
-    if (abs(number) >= _UNITLESS_MAX and unit in ("", "1")) or (unit == "a" and number > AGE_MAX):
+    if (abs(number) >= _UNITLESS_MAX and unit in ("", "1")) or (unit in PER_YEAR and number > _AGE_LIMITS[unit]):
         return None
     return Decimal(f"{_DIGITS.plus(number):f}")
 
@@ -262,6 +279,32 @@ def _subject(kind: str) -> str:
 
 def _is_modified(source: Resource) -> bool:
     return any(values_in(source, "modifierExtension", "component.modifierExtension"))
+
+
+def _stated_parts(source: Resource, kind: str) -> int:
+    """Return how many numbers a ratio or a range must keep. With one less, it would say something else."""
+    return 2 if kind == "Ratio" else len(source.keys() & {"low", "high"})
+
+
+def _tells_high_age(source: Resource, view: Resource) -> bool:
+    """Tell whether a result is an age that has no unit, and may be above the limit."""
+    quantities = values_in(view, "valueQuantity", "valueRange.low", "valueRange.high")
+    numbers = [each["value"] for each in quantities if without_notes(each.get("code", "")) in ("", "1")]
+    if max([*numbers, view.get("valueInteger", 0)]) <= AGE_MAX:
+        return False
+    codes = {str(each).strip() for each in values_in(source, "code.coding.code")}
+    names = " ".join(map(str, values_in(source, "code.text", "code.coding.display")))
+    return bool(codes & _AGE_CODES or _AGE_WORD.search(names))
+
+
+def _with_number(source: Resource) -> Resource:
+    """Read a result such as "139" or "< 0.5 mg/L" as a quantity."""
+    found = _NUMBER_IN_WORDS.fullmatch(str(source.get("valueString", "")))
+    if found is None or (found[3] and not valid_unit(found[3])):
+        return source
+    comparator = {"≤": "<=", "≥": ">="}.get(found[1], found[1])
+    quantity = {"value": found[2].replace(",", "."), "comparator": comparator, "unit": found[3] or ""}
+    return {name: value for name, value in source.items() if name != "valueString"} | {"valueQuantity": quantity}
 
 
 def _with_coded_result(source: Resource) -> Resource:
@@ -279,7 +322,8 @@ def _with_coded_result(source: Resource) -> Resource:
     return kept | {concept: {"coding": [{"system": SNOMED, "code": codes.pop()}]}}
 
 
-def _with_contained_medicine(source: Resource) -> Resource:
+def with_contained_medicine(source: Resource) -> Resource:
+    """Give a prescription the code of the Medication that it contains."""
     named = medicine_named_by(source)
     contained = (each for each in values_at(source, "contained") if isinstance(each, dict)) if named else ()
     return with_medicine(source, next((each for each in contained if named == f"#{each.get('id')}"), None))
@@ -317,4 +361,20 @@ def terms_at(view: Resource, *paths: str) -> list[str]:
 
 def codes_of(view: Resource) -> list[str]:
     """Return the codes that say what a view is about."""
-    return terms_at(view, *_CODED_BY)
+    return terms_at(view, *CODED_BY)
+
+
+def for_older_programs(view: Resource) -> Resource | None:
+    """Return a view without the codes of ``NEWER_SYSTEMS``; None if it then says nothing."""
+
+    def older(value: Any) -> Any:
+        if isinstance(value, list):
+            return [kept for kept in map(older, value) if kept is not None] or None
+        if not isinstance(value, dict):
+            return value
+        if value.get("system") in NEWER_SYSTEMS:
+            return None
+        return {name: kept for name, each in value.items() if (kept := older(each)) is not None} or None
+
+    kept: Resource = older(view)
+    return kept if codes_of(kept) or kept["resourceType"] == "Encounter" else None

@@ -1,5 +1,6 @@
 """A custodian's part in an export: it builds the views of its records, a few patients at a time."""
 
+import logging
 from bisect import bisect_right
 from collections import Counter
 from collections.abc import Sequence
@@ -16,10 +17,12 @@ from node.contracts.study_export import LINE_VALID_MS, line_ms
 from node.member.context import MemberContext
 from node.records.labels import CHAIN_LENGTH_MAX
 from node.research.criteria import age_band, facts_of, meets
-from node.research.deidentify import Deidentifier, Resource
+from node.research.deidentify import UNIT_PREFIX, Deidentifier, Resource
 from node.research.sealed_views import LockedViews, Part, PatientViews, lock_views
 from node.research.study_records import StudyRecords, day_of
 from node.views.rendering import chain
+
+log = logging.getLogger("caretrace.custody")
 
 PART_RECORDS_MAX = 5000
 PART_BYTES_MAX = 512 * 1024
@@ -95,7 +98,7 @@ class ExportParts:
         # The order of registration would link each view to a record on the ledger.
         kept = sorted(views[:PATIENT_VIEWS_MAX], key=lambda view: str(view["id"]))
         locked = lock_views(
-            patient.secret, study.version, PatientViews(band, person.sex, kept, deidentifier.left_out), met
+            patient.secret, study.version, PatientViews.of(band, person.sex, kept, deidentifier.left_out), met
         )
         return locked, deidentifier, len(views) + deidentifier.left_out.total()
 
@@ -115,6 +118,8 @@ class ExportParts:
             if not self._records.is_given(state, study_id, record, entry, kept):
                 continue
             source = self._records.source(state, study_id, record, entry, kept) if is_own else None
+            if source and self._records.may_be_private(state, study_id, record, entry, source):
+                continue
             if source is None:
                 by.left_out["damaged records" if is_own else "records of a hospital that has left the network"] += 1
             elif source.get("resourceType") != "Medication" and (
@@ -125,4 +130,7 @@ class ExportParts:
 
 
 def _shared(names: Counter[tuple[str, str]]) -> tuple[tuple[str, str], ...]:
+    """Return the names that enough patients share. Only this hospital's log gets all units that did not pass."""
+    if units := sorted(name.removeprefix(UNIT_PREFIX) for name, _ in names if name.startswith(UNIT_PREFIX)):
+        log.warning("a study gets no numbers in these units; let the EHR send them in UCUM: %r", units[:NAMES_MAX])
     return tuple(sorted(name for name, count in names.most_common(NAMES_MAX) if count >= SHARING_MIN))

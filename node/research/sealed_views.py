@@ -9,16 +9,17 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from hashlib import sha256
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any, Self, TypeVar
 
 import msgspec
 from nacl.exceptions import CryptoError
 from nacl.secret import Aead
 
+from caretrace.answers.gaps import RecordGap
 from caretrace.keys.encryption import open_research, seal_research
 from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
-from node.research.deidentify import keyed, pseudonym_of, to_json
+from node.research.deidentify import for_older_programs, keyed, pseudonym_of, to_json
 
 T = TypeVar("T", bound=Value)
 
@@ -66,6 +67,7 @@ def _preimage(chain_id: bytes, subject: bytes, body: bytes) -> bytes:
 
 Pseudonym = Annotated[str, msgspec.Meta(pattern=r"\Ap[0-9a-f]{16}\Z")]
 _VIEWS_BYTES_MAX = 32 << 20
+_ONLY_NEWER = "records with codes that only a newer CareTrace reads"
 
 
 class LinesWritten(Value, frozen=True, tag="lines"):
@@ -98,12 +100,37 @@ class Roll(Value, frozen=True, tag="roll"):
 
 
 class PatientViews(msgspec.Struct):
-    """What one custodian has about one patient."""
+    """What one custodian has about one patient.
+
+    Programs of 0.6.0 read only ``resources``. A view in ``newer`` has codes that they do not know, and replaces the
+    one with its id. ``incomplete`` says what the custodian may lack.
+    """
 
     age: str
     sex: str
     resources: list[dict[str, Any]]
     left_out: dict[str, int]
+    newer: list[dict[str, Any]] = []
+    incomplete: list[RecordGap] = []
+
+    @classmethod
+    def of(cls, age: str, sex: str, views: Sequence[dict[str, Any]], left_out: Mapping[str, int]) -> Self:
+        """Pack views so that older programs can read what they know, and are told of the rest."""
+        pairs = [(view, for_older_programs(view)) for view in views]
+        resources, newer = [old for _, old in pairs if old], [view for view, old in pairs if view != old]
+        unread = {_ONLY_NEWER: len(views) - len(resources)} if len(views) > len(resources) else {}
+        return cls(age, sex, resources, {**left_out, **unread}, newer)
+
+    @property
+    def views(self) -> list[dict[str, Any]]:
+        """All views, with all their codes."""
+        replaced = {str(view.get("id")) for view in self.newer}
+        return [*(view for view in self.resources if str(view.get("id")) not in replaced), *self.newer]
+
+    @property
+    def reasons(self) -> dict[str, int]:
+        """How often something is not in ``views``, by reason."""
+        return {reason: count for reason, count in self.left_out.items() if reason != _ONLY_NEWER}
 
 
 class LockedViews(Value, frozen=True):

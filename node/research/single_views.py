@@ -82,6 +82,8 @@ class SingleViews:
             raise WithheldError(error.code, "the custodian's vault does not answer; try again") from None
         if source is None:
             raise WithheldError("record.damaged", "the custodian's copy is damaged; its operator was notified")
+        if self._records.may_be_private(state, permit.study, permit.record, record, source):
+            raise WithheldError("consent.denied", refusal_of("consent.denied").words)
         view = deidentifier.single_view(permit.record, source)
         if view is None:
             raise WithheldError("study.no_view", f"studies do not get {', '.join(deidentifier.left_out)}")

@@ -4,11 +4,13 @@ import logging
 from datetime import UTC, date, datetime
 
 from caretrace.keys.encryption import BlobError, Location, SealError
+from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.study import Dates
-from node.contracts.access import STUDY_PURPOSE, decide_for_study, read_request
+from node.contracts.access import STUDY_PURPOSE, decide_for_study, read_request, standing_consents
 from node.contracts.entries import RECORDS, STUDIES, RecordEntry
+from node.contracts.policy import RecordFacts, Request, decide
 from node.contracts.record_state import is_shut, load_holders, load_versions
 from node.contracts.study_export import researcher_of
 from node.fhir.people import Demographics
@@ -26,6 +28,7 @@ from node.research.deidentify import (
     with_medicine,
 )
 from node.research.loinc_map import LoincMap, LoincMapError
+from node.research.private_topics import may_hide_a_topic
 from node.vault.errors import VaultError, VaultUnreachableError
 
 log = logging.getLogger("caretrace.custody")
@@ -53,8 +56,8 @@ class StudyRecords:
             log.error("studies get no records until the file of the setting loinc_map is corrected: %s", error)
             raise WithheldError("study.loinc_map", refusal_of("study.loinc_map").words) from None
         known = self._names.by_did(patient)
-        deidentifier = Deidentifier(secret, dates, day_of(self._context.now_s()), known.numbers if known else (), local)
-        return deidentifier, known.person if known else Demographics()
+        numbers, person = (known.numbers, known.person) if known else ((), Demographics())
+        return Deidentifier(secret, dates, day_of(self._context.now_s()), numbers, local, person.birth_date), person
 
     def kept(self, record: bytes) -> KeptRecord | None:
         """Look a record up once, for ``is_given`` and ``source``. They do that themselves if they do not get it."""
@@ -85,12 +88,26 @@ class StudyRecords:
         """Tell whether a record is the newest version, and a read of it for a study would be served now."""
         if load_versions(state, record)[-1] != record or is_shut(load_holders(state, record, entry), is_own=False):
             return False
+        known = kept.known if kept else self._held.known(record)
+        return not decide_for_study(state, entry.patient, self._request(state, study_id, record, entry), None, known)[0]
+
+    def may_be_private(
+        self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry, source: Resource
+    ) -> bool:
+        """Tell whether a record's codes cannot be judged, and its patient would exclude it if it had some label."""
+        if not may_hide_a_topic(source):
+            return False
+        asked = self._request(state, study_id, record, entry)
+        exclusions = [each for each in standing_consents(state, entry.patient, asked) if each[1].is_exclusion]
+        tags = tuple(tag for _, exclusion in exclusions for tag in _tags_in(exclusion.provision))
+        suspected = RecordFacts(categories=(entry.category,), labels=(), days=asked.days, suspected=tags)
+        return any(decide(exclusions, each).reason == "excluded" for each in asked.at_holder(suspected))
+
+    def _request(self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry) -> Request:
         study = STUDIES.get(state, study_id)
         assert study is not None, "the caller has found the study"
         about = (record, entry, STUDY_PURPOSE, self._context.now_s())
-        asked = read_request(state, study.researcher, researcher_of(state, study), *about, study=study_id)
-        known = kept.known if kept else self._held.known(record)
-        return not decide_for_study(state, entry.patient, asked, None, known)[0]
+        return read_request(state, study.researcher, researcher_of(state, study), *about, study=study_id)
 
     def _open(self, record: bytes, entry: RecordEntry, location: Location | None = None) -> Resource | None:
         content = b""
@@ -106,6 +123,10 @@ class StudyRecords:
         except (BlobError, SealError, VaultError) as error:
             log.error("record %s cannot be opened for a study: %s; see caretrace vault verify", record.hex(), error)
             return None
+
+
+def _tags_in(provision: Provision) -> list[bytes]:
+    return [*provision.tags, *(tag for each in provision.provisions for tag in _tags_in(each))]
 
 
 def day_of(time_s: int) -> date:

@@ -178,13 +178,15 @@ def test_criteria_join_hospitals_and_the_ledger_does_not_show_who_met_them(own):
     own.file(both, diagnosis("d"), result("e", 50, "2026-03-01"), node="east")
     own.file(refuted, diagnosis("d", verified="refuted"))
     own.file(old, diagnosis("d"), born="1931-01-01")
+    for patient in (own.patients[n] for n in (1, 2, 4, 5)):
+        own.file(patient, diagnosis("d"))
     own.begin("--category condition --include ICD-10:e11*,sct:44054006 --include age:40-79")
 
     answer = own.export()
 
-    at = {row["hospital"]: row for row in own.rows("Observation")}
-    assert (answer["permitting"], answer["patients"], own.values()) == (7, 1, [0, 50])
-    assert {row["patient"] for row in (*at.values(), *own.rows("Condition"))} == {own.pseudonym(0)}
+    at = {row["hospital"]: row for row in own.rows("Observation") if row["patient"] == own.pseudonym(0)}
+    assert (answer["permitting"], answer["patients"], own.values()) == (7, 5, [0, 1, 2, 4, 5, 50])
+    assert own.pseudonym(0) in {row["patient"] for row in own.rows("Condition")}
     assert (date.fromisoformat(at["east"]["date"]) - date.fromisoformat(at["north"]["date"])).days == 50
     assert at["north"]["date"] < "2026-01-10"
     said = [
@@ -196,6 +198,57 @@ def test_criteria_join_hospitals_and_the_ledger_does_not_show_who_met_them(own):
         own.do(f"record get {own.records[3][0]} --study {own.study} --out {own.out}/x", exit_code=4)["code"]
         == "study.export_only"
     )
+
+
+def test_criteria_that_fewer_than_five_patients_meet_give_no_file(own):
+    for patient in own.patients[:4]:
+        own.file(patient, diagnosis("d"))
+
+    error = own.begin("--category condition --include icd10:E11*").export(exit_code=4)
+
+    assert (error["code"], "4" in error["message"]) == ("study.too_few", False)
+    assert [each.name for each in own.out.rglob("*") if each.is_file()] == [".export.json"]
+
+
+def test_a_private_topic_keeps_back_codes_without_names(own, tmp_path):
+    hiv = concept("http://snomed.info/sct", "86406008")
+    prescribed = {"resourceType": "MedicationRequest", "status": "active", "intent": "order"}
+    medicines = [
+        prescribed | {"id": code, "medicationCodeableConcept": concept("http://www.whocc.no/atc", code)}
+        for code in ("J05AR20", "A10BA02")
+    ]
+    facts = (diagnosis("h") | {"code": hiv}, result("cd4", 311, code=concept(LOINC, "24467-3")), *medicines)
+    own.network.ask("key", "new", "vera", "--no-passphrase")
+    own.do("patient register", "vera")
+    facts += ({"resourceType": "Patient", "id": "vera"},)
+    bundle = {"resourceType": "Bundle", "type": "collection", "entry": [{"resource": each} for each in facts]}
+    (tmp_path / "vera.json").write_text(json.dumps(bundle))
+    own.network.ask("record", "import", str(tmp_path / "vera.json"), "--patient", "vera", "--node", "south")
+    own.network.ask("consent", "research", "set", "--patient", "vera", "--permission", "GRU", "--node", "south")
+    own.begin("--category condition --category medication").export()
+    before = {row["code"] for row in own.rows("codes")}
+
+    own.network.ask("consent", "exclude", "--patient", "vera", "--sensitivity", "HIV", "--node", "south")
+    answer = own.export()
+
+    assert before - {row["code"] for row in own.rows("codes")} == {"sct:86406008", "atc:J05AR20", "loinc:24467-3"}
+    assert ([row["code"] for row in own.rows("MedicationRequest")], answer["left_out"]) == (["atc:A10BA02"], {})
+
+
+def test_a_unit_that_did_not_pass_is_named_to_the_hospital_and_if_five_patients_have_it_to_the_study(own, caplog):
+    north = [own.patients[0], own.patients[3], *(own.patient(f"more {n}") for n in range(3))]
+    for number, patient in enumerate(north):
+        units = ("G/L", "Marwitz" if number == 0 else "%")
+        own.file(
+            patient,
+            *(
+                result(unit[0], day="2026-02-02", valueQuantity={"value": 7, "unit": unit}) | {"id": f"u{n}"}
+                for n, unit in enumerate(units)
+            ),
+        )
+
+    assert own.begin().export()["unknown_units"] == ["G/L"]
+    assert "['G/L', 'Marwitz']" in caplog.text
 
 
 @pytest.mark.parametrize(

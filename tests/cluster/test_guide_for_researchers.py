@@ -35,6 +35,6 @@ def test_every_command_does_in_its_order_what_the_guide_says(reader, part):
 
     if part == "Plot":
         assert (reader.folder / "hba1c.png").read_bytes().startswith(b"\x89PNG")
-        assert len((reader.folder / "means.csv").read_text().splitlines()) == 1 + 3
+        assert "female,7." in (reader.folder / "means.csv").read_text()
     if part == "As a patient":
         assert len((reader.folder / "data" / "withdrawn.csv").read_text().splitlines()) == 1 + 1
