@@ -25,6 +25,8 @@ from node.vault.store import synced_later
 
 log = logging.getLogger("caretrace.custody")
 
+FACTS = b"facts of "
+"""Begins the name under which the data keys have the facts of a version (``filing_plan``)."""
 PAGE_VERSIONS = 512
 UNSAVED_MAX = 32
 """With so many new or changed versions, the pages are written. Until then, their facts are opened one by one."""

@@ -35,15 +35,26 @@ from node.contracts.protocol import version_in_force
 from node.contracts.record_state import load_holders, load_kinds, load_versions
 from node.fhir.classification import in_order, security_labels
 from node.fhir.elements import FhirError
-from node.fhir.facts import RECORD_URN, Facts, begin_digest, facts_in, keyed, linked, short_name, stays_by_identifier
+from node.fhir.facts import (
+    RECORD_URN,
+    Facts,
+    begin_digest,
+    facts_in,
+    keyed,
+    linked,
+    short_name,
+    stays_by_identifier,
+    with_records,
+)
 from node.fhir.file_formats import RESOURCE_BYTES_MAX, can_be_read, resource_in
 from node.fhir.topics import GENETICS
 from node.member.threads import in_thread
 from node.records.classification import DeniedTopics, Topics, filed_by, spread
 from node.records.deposits import About, Deposits, is_withdrawal
-from node.records.fact_index import FactIndex, Key, StoredIndex, VersionFacts
+from node.records.fact_index import FACTS, FactIndex, Key, StoredIndex, VersionFacts
 from node.records.held_records import ALL_READ, HeldRecords, denied_records, find_label_key
 from node.records.labels import has_hidden_labels, read_labels
+from node.records.lost_records import LostRecords, filled_by
 from node.records.record_identity import (
     Decision,
     Document,
@@ -58,7 +69,6 @@ from node.records.record_identity import (
     search_keys,
     twins_of,
 )
-from node.records.registrations import FACTS
 from node.vault.data_keys import DataKeys
 from node.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
 from node.views.rendering import chain
@@ -97,6 +107,7 @@ class KnownRecords:
         self.ledger = ledger
         self.data_keys = data_keys
         self.deposits = deposits
+        self.lost = LostRecords(ledger, data_keys, held)
         self._held = held
         self._indexes: OrderedDict[bytes, StoredIndex] = OrderedDict()
         # Also those that only a request still has: two indexes of one patient would overwrite each other's pages.
@@ -392,6 +403,7 @@ class PatientFile:
     def __init__(self, known: KnownRecords, patient: bytes, size_bytes: int = 0) -> None:
         """Read the patient's facts if they are not in memory. ``KnownRecords.index_of`` explains ``size_bytes``."""
         self.patient = patient
+        self.size_bytes = size_bytes
         self.stored = known.index_of(patient, size_bytes)
         self.digest = known.data_keys.digest
         self._known = known
@@ -579,6 +591,8 @@ def own_name(record: str) -> str:
 ADDING = frozenset({"different", "moved"})
 CORRECTING = frozenset({"corrected", "withdrawn"})
 REPEATING = frozenset({"same", "older"})
+_WAS_LOST = "this member had lost its content"
+_ANY_RECORD = IdKind.RECORD.id(bytes(32))
 
 
 class Obstacle(Enum):
@@ -768,6 +782,9 @@ class Planner:
         self._denied = DeniedTopics(known.ledger, known.data_keys)
         self._called: dict[str, str] = {}
         """The records of this request by the names of their entries; empty for an entry without a record."""
+        self._lost = known.lost.of(file.patient, file.stored)
+        self._coming = set[str]()
+        """The names of all entries of this request."""
 
     def plan(self, deliveries: Sequence[Delivery]) -> Plan:
         """Return the steps for deliveries.
@@ -776,6 +793,7 @@ class Planner:
             DeliveryError: a named record does not exist, or has another version than the sender expects.
         """
         plan, own_names = Plan(self._file), {each.name for each in deliveries}
+        self._coming = {name for each in deliveries for name in _names_of(each)}
         pairings = [each.pairing for each in deliveries if each.pairing is not None]
         if len(pairings) < len(deliveries):
             pairings = _paired(self._file, [each.facts for each in deliveries])
@@ -834,8 +852,10 @@ class Planner:
         if decision.record in self._again and (decision.answer == "erased" or self._asks_about_erased(decision)):
             decision = self._added_again(known, facts, how, decision.record)
         if decision.answer == "same" and self._is_lost(decision.record):
-            decision = Decision("corrected", decision.record, "this member had lost its content")
+            decision = Decision("corrected", decision.record, _WAS_LOST)
         self._require_version(delivery, decision, place)
+        if self._lost and decision == Decision("different", why=decision.why):
+            decision = self._filling(step) or decision
         step.decision = decision
         step.record = f"{PLANNED}{place}" if decision.answer in ADDING else decision.record
         if decision.answer in ADDING | CORRECTING:
@@ -843,12 +863,36 @@ class Planner:
             self._suppose(step, facts)
         elif decision.answer in REPEATING:
             step.topics = self._stated_topics(step)
-        if decision.answer in ADDING:
+        if decision.answer in ADDING or decision.why == _WAS_LOST:
             similar = [each.record for each in alike(known, facts) if not each.record.startswith(PLANNED)]
             step.inherited = frozenset[str]().union(*(self._file.topics(each).all for each in similar))
         record = "" if decision.answer in ("ask", "nothing") else step.record
-        names = (delivery.name, delivery.facts.address.name, *(n for n in delivery.facts.names if "?" not in n))
-        self._called |= dict.fromkeys(filter(None, names), record)
+        self._called |= dict.fromkeys(_names_of(delivery), record)
+
+    def _filling(self, step: Step) -> Decision | None:
+        """Return the lost record that a new content is, or was before its erasure."""
+        delivery, known, about = step.delivery, self._known, step.delivery.about
+        if delivery.resource is not None:
+            about, _ = filed_by(delivery.resource, about, self._now_ms, version_in_force(known.ledger.state))
+        # It was stored with the ids of the records that it refers to, and all ids have one length.
+        later = self._coming.intersection(delivery.facts.references)
+        choices = (dict.fromkeys(names, _ANY_RECORD) for names in ((), step.records, {*step.records, *later}))
+        sizes = {len(with_records(delivery.content, each)) or self._file.size_bytes for each in choices}
+        found = filled_by(self._lost, known.deposits.completed(about), sizes, delivery.facts.moment)
+        # The ledger may not have an earlier filling yet.
+        firsts = {version: known.first_of(version) for version in found}
+        firsts = {version: first for version, first in firsts.items() if self._file.ids(first)[-1] == version}
+        erased = [first for version, first in firsts.items() if known.is_erased(version)]
+        if erased and self._again.isdisjoint(erased):
+            if len(erased) == len(firsts):
+                return Decision("erased", erased[0], "the patient has erased a record of this kind, day and length")
+            if not delivery.how.is_new:
+                return Decision("ask", erased[0], "it may be a record that the patient has erased", tuple(erased))
+        for version, first in firsts.items():
+            if first not in erased:
+                del self._lost[version]
+                return Decision("corrected", first, _WAS_LOST)
+        return None
 
     def _how(self, delivery: Delivery, facts: Facts, pairing: Pairing, place: int) -> How:
         how = delivery.how
@@ -989,6 +1033,12 @@ class Planner:
         entry = RECORDS.get(self._known.ledger.state, IdKind.RECORD.parse(record))
         assert entry is not None, "a moved or erased record is registered"
         return PatientFile(self._known, entry.patient).topics(record).all
+
+
+def _names_of(delivery: Delivery) -> Iterator[str]:
+    """Yield the names by which other entries of its request may refer to a delivery."""
+    facts = delivery.facts
+    return filter(None, (delivery.name, facts.address.name, *(name for name in facts.names if "?" not in name)))
 
 
 def with_topics(about: About, topics: Iterable[str]) -> About:

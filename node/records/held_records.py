@@ -65,6 +65,7 @@ from node.member.patient_follower import PatientFollower
 from node.member.peer_service import PeerService
 from node.member.threads import in_thread
 from node.records.labels import CHAIN_LENGTH_MAX, group_tags, marks_to_cover, suspected_tags
+from node.records.lost_exclusions import LostExclusions, Outline, has_returned
 from node.vault.data_keys import DataKeys
 from node.vault.errors import DataKeyDamagedError, VaultError
 from node.vault.vault import Vault
@@ -170,6 +171,10 @@ class HeldRecords:
         """Return ``Knowledge.known`` for a single record."""
         return self.knowledge().known(record)
 
+    def has_returned(self, record: bytes) -> bool:
+        """Tell whether a lost version was sent again, and is here as a later version."""
+        return has_returned(self._ledger.state, self._data_keys, record, self.knowledge().outline)
+
     def knowledge(self) -> "Knowledge":
         """Return what this member knows now, for a request about several records."""
         return Knowledge(self._ledger.state, self._data_keys, self._custodian.member)
@@ -205,6 +210,30 @@ class Knowledge:
         self._data_keys = data_keys
         self._links = cache(partial(load_links, data_keys))
         self._label_key = cache(partial(find_label_key, data_keys))
+        self._lost: dict[bytes, LostExclusions] = {}
+
+    def lost_exclusions(self, patient: bytes) -> LostExclusions:
+        """Return the records that a patient has denied, and this member has lost."""
+        if patient not in self._lost:
+            denied, has_links = denied_records(self._state, patient), self._links(patient).is_complete
+            self._lost[patient] = LostExclusions(
+                self._state, self._data_keys, denied, self.outline, has_links=has_links
+            )
+        return self._lost[patient]
+
+    def outline(self, version: bytes) -> Outline | None:
+        """Return what the ledger tells about a version that this member has filed; None for any other."""
+        if entry := RECORDS.get(self._state, version):
+            with suppress(SealError):
+                location = self._data_keys.open_pointer(entry.pointer, entry.commitment)
+                categories, days = read_details(entry, location)
+                return Outline(frozenset(categories), days, location.size_bytes, entry.height, entry.time_ms)
+        return None
+
+    def _together(self, patient: bytes, record: bytes) -> tuple[bytes, ...]:
+        """Return the records whose denial also denies this one."""
+        linked, lost = self._links(patient).together(self._state, record), self.lost_exclusions(patient)
+        return (*linked, *lost.together(record, linked))
 
     def known(self, record: bytes) -> RecordFacts | None:
         """Return what this member knows about a record; None if only the ledger's facts.
@@ -250,7 +279,7 @@ class Knowledge:
         key = self._label_key(entry.patient) if tags else None
         if tags:
             labels |= dict.fromkeys(group_tags(tags, key, labels))
-        together = self._links(entry.patient).together(state, record)
+        together = self._together(entry.patient, record)
         more = replace(
             join_kinds(known),
             labels=tuple(labels),
@@ -385,6 +414,10 @@ WHOLES_SERVICE: PeerService[WholesRequest, tuple[Link, ...] | None] = PeerServic
 )
 
 
+_SOME_LOST: Link = (bytes(32), bytes(32))
+"""Takes the place of links that were damaged."""
+
+
 class Links:
     """The links between one patient's records."""
 
@@ -395,6 +428,11 @@ class Links:
         for whole, part in self.all:
             self._parts[whole].append(part)
             self._wholes[part].append(whole)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether none was lost by damage."""
+        return _SOME_LOST not in self.all
 
     def together(self, state: StateReader, record: bytes) -> tuple[bytes, ...]:
         """Return all versions of a record's wholes and of their wholes, and likewise of its parts."""
@@ -419,10 +457,18 @@ def _reached(state: StateReader, start: Iterable[bytes], steps: Mapping[bytes, l
 def load_links(data_keys: DataKeys, patient: bytes) -> Links:
     """Return the links that this member knows. This blocks on the disk."""
     try:
+        return _read_links(data_keys, patient)
+    except VaultError as error:
+        log.error("the links between a patient's records cannot be read now: %s", error)
+        return Links([_SOME_LOST])
+
+
+def _read_links(data_keys: DataKeys, patient: bytes) -> Links:
+    try:
         return _decode_links(data_keys.find_known(_links_name(patient)))
-    except (VaultError, DecodeError) as error:
-        log.error("an exclusion of a record no longer covers its wholes and parts: %s", error)
-        return Links()
+    except (DataKeyDamagedError, DecodeError) as error:
+        log.error("an exclusion of a record now covers all that may be its wholes and parts: %s", error)
+        return Links([_SOME_LOST])
 
 
 @lru_cache(maxsize=16)
@@ -475,7 +521,7 @@ class RecordLinks(PatientFollower):
         """Add links between a patient's wholes and their parts."""
 
         def add() -> None:
-            known = load_links(self._data_keys, patient).all
+            known = _read_links(self._data_keys, patient).all
             if not links <= known:
                 self._data_keys.keep_known(_links_name(patient), encode(sorted(known | links)))
 

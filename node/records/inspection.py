@@ -88,7 +88,7 @@ class Inspection:
             damage = look()
             if damage and source and self._put_back(record, entry, source):
                 damage = look()
-            damaged += [damage] if damage else []
+            damaged += [damage] if damage and not self._held.has_returned(record) else []
         return damaged
 
     def _mend(self, backup: Path, tell: Callable[[], None]) -> None:

@@ -138,6 +138,9 @@ class LabelKeys(Follower[bytes]):
     """The label keys of this member's own patients, and of other patients whose records it labels.
 
     It destroys a patient's key when nothing needs it any more.
+
+    Attributes:
+        outdated_rules: the own patients with a rule by label that was written under a key that is lost.
     """
 
     name = "label_keys"
@@ -153,6 +156,7 @@ class LabelKeys(Follower[bytes]):
         self._start = self._use()
         self._uses: dict[bytes, _Use] = {}
         self._using = trio.Lock()
+        self.outdated_rules: set[bytes] = set()
 
     async def find(self, patient: bytes) -> bytes | None:
         """Return a patient's key if it is here and valid. If this member may create it, create a missing one.
@@ -233,6 +237,7 @@ class LabelKeys(Follower[bytes]):
         except DataKeyDamagedError as error:
             log.error("the key of a patient's labels: %s", error)
             return True
+        await self._note_rules(patient, key)
         if key is None:
             return True
         async with self._using:
@@ -246,6 +251,15 @@ class LabelKeys(Follower[bytes]):
             await in_thread(self._data_keys.destroy_label_key, patient)
         log.info("nothing of patient %s bears labels any more; their key is destroyed here", patient.hex())
         return True
+
+    async def _note_rules(self, patient: bytes, key: bytes | None) -> None:
+        state = self._context.state
+        if key is not None and is_hospital_key(key) and self.makes(patient):
+            rules = [rule async for rule in find_rules(state, patient, self._context.now_s())]
+            if not _are_covering(state, rules, mark_of(key)):
+                self.outdated_rules.add(patient)
+                return
+        self.outdated_rules.discard(patient)
 
     def _use(self) -> _Use:
         return _Use(self._context.ledger.head.header.height, self._context.now_s() + LANDING_S)
@@ -871,8 +885,11 @@ class Labels:
         except LabelKeyError as error:
             # Existing rules would not match labels made with a new key. So create one only if no rule has labels.
             is_harmless = is_maker and await self._label_keys.standing(patient, None) != "rules"
-            if error.code != "labels.lost" or not is_harmless:
+            can_mark = is_maker and is_for_record and version_in_force(self._context.state) >= 3
+            if error.code != "labels.lost" or not (is_harmless or can_mark):
                 raise
+            if not is_harmless:
+                return await self._marked_key(patient)
             log.warning("the key of a patient's labels is lost. A new one was made: %s", patient.hex())
             return await self._label_keys.make(patient)
         if is_for_record or is_maker:
@@ -902,11 +919,17 @@ class Labels:
                 raise
             if own is None:
                 log.warning("the key of a patient's labels stayed at a hospital that is gone: %s", patient.hex())
-                async with self._renewing:
-                    if await self._taken_over(patient) is None:
-                        number = key_numbers(state)[self._context.member]
-                        await keys.keep(patient, hospital_key(random(LABEL_KEY_BYTES), number))
+                await self._marked_key(patient)
         return await self._taken_over(patient)
+
+    async def _marked_key(self, patient: bytes) -> bytes:
+        """Return the key that takes the place of a lost one. An old denial does not cover its mark, so it applies."""
+        async with self._renewing:
+            if (key := await self._taken_over(patient)) is None:
+                key = hospital_key(random(LABEL_KEY_BYTES), key_numbers(self._context.state)[self._context.member])
+                await self._label_keys.keep(patient, key)
+                self._label_keys.want(patient)
+            return key
 
     async def _taken_over(self, patient: bytes) -> bytes | None:
         """Return a valid key, or else a stored one with a mark, which nothing may bear yet."""

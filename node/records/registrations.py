@@ -24,6 +24,7 @@ from node.member.context import MemberContext
 from node.member.followers import CommittedBlock, Follower
 from node.member.threads import in_thread
 from node.records.erasure import destroy, is_destroyed_at
+from node.records.fact_index import FACTS
 from node.records.labels import CHAIN_LENGTH_MAX
 from node.vault.data_keys import DataKeys
 from node.vault.errors import BlobNotFoundError, DataKeyDamagedError, VaultUnreachableError
@@ -39,8 +40,6 @@ LIFETIME_S = 600
 PROMPT_MS = 60_000
 """A sender waits this long for the ledger. It may not learn of a later refusal."""
 REFUSED_DAYS = 30
-FACTS = b"facts of "
-"""Begins the name under which the data keys have the facts of a version (``filing_plan``)."""
 OWED = "owed"
 """The kind of the rows with registrations."""
 _NEW_ID = b"new id of "

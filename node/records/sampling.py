@@ -52,6 +52,7 @@ class Sampling(Follower[bytes]):
 
     Attributes:
         missing: the records that are missing or damaged, except those that the operator has listed as lost.
+        closed_in_doubt: the patients of whom more records are closed, because a lost one is excluded.
     """
 
     name = "sampling"
@@ -75,10 +76,11 @@ class Sampling(Follower[bytes]):
         self._damaged: set[bytes] = set()
         self._newest: deque[bytes] = deque(maxlen=NEWEST)
         self._has_looked_back = False
+        self.closed_in_doubt: list[bytes] = []
 
     def on_failed_read(self, record: bytes) -> None:
         """Count a record as missing at once. Any thread may call this."""
-        if self._is_expected(record):
+        if self._is_expected(record) and not self._held.has_returned(record):
             self.missing[record] = None
 
     def on_findings(self, findings: Findings) -> None:
@@ -109,7 +111,13 @@ class Sampling(Follower[bytes]):
         if ROUND in keys:
             await self._round()
         await in_thread(self._write_list)
+        self.closed_in_doubt = await in_thread(self._find_closed, reads_only=True)
         return ()
+
+    def _find_closed(self) -> list[bytes]:
+        entries = (RECORDS.get(self._context.state, record) for record in (*self.missing, *self._lost))
+        patients, knowledge = {entry.patient for entry in entries if entry}, self._held.knowledge()
+        return sorted(patient for patient in patients if knowledge.lost_exclusions(patient).closes_others)
 
     async def _round(self) -> None:
         if not self._has_looked_back:
@@ -167,6 +175,7 @@ class Sampling(Follower[bytes]):
     def _check(self, record: bytes) -> None:
         # Ask the ledger again afterwards: the record may be erased at this moment.
         is_missing = self._is_expected(record) and not self._opens(record) and self._is_expected(record)
+        is_missing = is_missing and not self._held.has_returned(record)
         if is_missing and record not in self.missing:
             log.error("record %s is missing or damaged; see caretrace vault verify", record.hex())
         # To the end of the list, so that the next round looks for others.

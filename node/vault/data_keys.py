@@ -169,6 +169,14 @@ class DataKeys:
             sealed = self.store.get(record.hex()) or self.store.get(f"{record.hex()}{_PENDING}") or b""
             if len(sealed) > _OWN_KEY_BYTES_MAX and (copy := self.get(record).copy):
                 return copy
+        return self.open_pointer(pointer, commitment)
+
+    def open_pointer(self, pointer: bytes, commitment: bytes) -> Location:
+        """Return the location that this member, or a predecessor, has registered.
+
+        Raises:
+            SealError: another member has registered the record.
+        """
         found = self._pointers(pointer, commitment)
         if isinstance(found, str):
             raise SealError(found)

@@ -464,6 +464,20 @@ async def test_a_chosen_hospital_gets_the_key_from_the_one_before_and_old_exclus
     assert ward.releases() == ["north", "north"]
 
 
+async def test_a_hospital_that_has_lost_the_key_files_labelled_records_closed_and_names_the_patient(
+    ward: Labelling,
+) -> None:
+    ward.let_read()
+    await ward.hide("HIV")
+    ward.north.data_keys.destroy_label_key(PIA.key)
+
+    hiv, psy, plain = [await ward.add(ward.north, *labels) for labels in (["HIV"], ["PSY"], [])]
+    await ward.north.label_keys.step()
+
+    assert [await ward.reads(BEN, each) for each in (hiv, psy, plain)] == [False, False, True]
+    assert ward.north.label_keys.outdated_rules == {PIA.key}
+
+
 async def test_old_exclusions_shut_all_new_labels_if_the_key_stayed_at_a_hospital_that_is_gone(ward: Labelling) -> None:
     ward.let_read()
     await ward.hide("HIV")

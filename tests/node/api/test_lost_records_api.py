@@ -1,0 +1,170 @@
+"""After a restoration, exclusions of lost records hold, and content that is sent again fills its lost record."""
+
+import json
+from collections.abc import AsyncIterator, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from caretrace.protocol.codec import parse_typed_id
+from caretrace.protocol.consent import Exclude
+from caretrace.protocol.record import RequestErasure
+from node.contracts.record_state import load_versions
+from tests.support.deliveries import Json, Play, hospital
+from tests.support.provisions import provision
+from tests.support.stored import damage_row
+
+DAY = {"effectiveDateTime": "2026-03-01"}
+REPORT = {"resourceType": "DiagnosticReport", "id": "r", "result": [{"reference": "Observation/k"}], **DAY}
+ALLERGY = {"resourceType": "AllergyIntolerance", "id": "a", "code": {"text": "Cefazolin"}}
+
+
+def result(name: str, **more: Any) -> Json:
+    return {"resourceType": "Observation", "id": name, "code": {"text": f"Test {name}"}, **DAY} | more
+
+
+@pytest.fixture
+async def play(tmp_path: Path) -> AsyncIterator[Play]:
+    async with hospital(tmp_path, 4) as running:
+        running.patient({})
+        yield running
+
+
+async def load(play: Play, *resources: Json, exit_code: int = 0) -> dict[str, bytes]:
+    """Import a Bundle. Return the newest version of each resource, by its id."""
+    entries = [{"resource": each} for each in ({"resourceType": "Patient"}, *resources)]
+    path = play.node.folder / "file.json"
+    path.write_text(json.dumps({"resourceType": "Bundle", "type": "collection", "entry": entries}))
+    answer = await play.type("record", "import", str(path), "--patient", play.patient({}), exit_code=exit_code)
+    return {each["source"].split("/")[1]: parse_typed_id("r", each["record"]) for each in answer.get("records", ())}
+
+
+async def add(play: Play, content: bytes, **query: str) -> Json:
+    query |= {"patient": play.patient({}), "category": "document"}
+    return dict((await play.operator.post("/v1/records", params=query, content=content)).json())
+
+
+@contextmanager
+def lost_afterwards(play: Play) -> Iterator[None]:
+    """Set the store back to its state before this block, as a restoration does."""
+    store = play.node.store
+    play.node.data_keys.digest("")
+    backup = dict(store.rows())
+    yield
+    store.change(dict.fromkeys(dict(store.rows())) | backup)
+    play.node.known.read_again()
+
+
+def exclude(play: Play, record: bytes) -> None:
+    call = Exclude(provision("deny", records=(record,)), emergency=False)
+    assert play.chain.do("consent.exclude", call, [play.patients["ada"]]).code == "ok"
+
+
+def closed(play: Play, excluded: bytes, records: dict[str, bytes]) -> set[str]:
+    """Return the records that the custodian denies because of one exclusion."""
+    state = play.chain.kept.state
+    return {
+        name
+        for name, record in records.items()
+        if excluded in (*load_versions(state, record), *play.node.held.known(record).together)
+    }
+
+
+def missing(play: Play) -> set[bytes]:
+    return {each.record for each in play.node.inspection.run(lambda _done, _of: None).damaged}
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_the_exclusion_of_a_lost_report_closes_its_possible_parts_until_it_is_sent_again(
+    play: Play, order: int
+) -> None:
+    before = await load(play, result("k"), result("other", effectiveDateTime="2026-01-01"), ALLERGY)
+    with lost_afterwards(play):
+        report = (await load(play, *[result("k"), REPORT][::order]))["r"]
+        exclude(play, report)
+    in_doubt, lost = closed(play, report, before), missing(play)
+
+    again = await load(play, *[result("k"), REPORT][::order])
+
+    assert (in_doubt, lost) == ({"k", "other"}, {report})
+    assert (closed(play, report, before | again), missing(play)) == ({"k", "r"}, set())
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_a_lost_bundle_that_is_sent_again_keeps_its_records(play: Play, order: int) -> None:
+    resources = [result("k"), result("h"), REPORT, ALLERGY][::order]
+    with lost_afterwards(play):
+        lost = await load(play, *resources)
+
+    again = await load(play, *resources)
+
+    assert {name: load_versions(play.chain.kept.state, record)[0] for name, record in again.items()} == lost
+    assert (missing(play), await load(play, *resources)) == (set(), again)
+
+
+async def test_a_lost_correction_that_is_sent_again_is_no_longer_missing(play: Play) -> None:
+    await load(play, result("k", valueString="15 mg daily"))
+    with lost_afterwards(play):
+        await load(play, correction := result("k", valueString="15 mg weekly", status="corrected"))
+
+    await load(play, correction)
+
+    assert missing(play) == set()
+
+
+async def test_an_excluded_report_that_returns_in_another_form_stays_closed_with_its_parts(play: Play) -> None:
+    with lost_afterwards(play):
+        report = (await load(play, result("k"), REPORT))["r"]
+        exclude(play, report)
+
+    again = await load(play, result("k"), REPORT | {"meta": {"versionId": "2"}}, ALLERGY)
+
+    assert (closed(play, report, again), missing(play)) == ({"k", "r"}, {report})
+
+
+async def test_a_lookalike_that_fills_an_excluded_record_does_not_open_the_real_one(play: Play) -> None:
+    with lost_afterwards(play):
+        excluded = (await load(play, result("k")))["k"]
+        exclude(play, excluded)
+
+    again = await load(play, result("h")) | await load(play, result("k"))
+
+    assert "k" in closed(play, excluded, again)
+
+
+async def test_the_exclusion_of_a_lost_result_covers_the_report_that_names_it(play: Play) -> None:
+    before = await load(play, REPORT, ALLERGY)
+    with lost_afterwards(play):
+        exclude(play, excluded := (await load(play, result("k")))["k"])
+
+    assert closed(play, excluded, before) == {"r"}
+
+
+async def test_another_content_does_not_fill_a_lost_record(play: Play) -> None:
+    with lost_afterwards(play):
+        lost = await load(play, result("k"))
+
+    await load(play, result("longer"), result("h", effectiveDateTime="2026-03-02"))
+
+    assert missing(play) == {lost["k"]}
+
+
+async def test_a_record_that_was_erased_after_the_backup_does_not_return(play: Play) -> None:
+    with lost_afterwards(play):
+        record = parse_typed_id("r", (await add(play, b"A letter", once="true"))["record"])
+        assert play.chain.do("record.request_erasure", RequestErasure(record), [play.patients["ada"]]).code == "ok"
+
+    assert (await add(play, b"A letter", once="true"))["code"] == "record.erased"
+
+
+async def test_damaged_links_close_more_and_not_less_also_after_the_next_report(play: Play) -> None:
+    records = await load(play, result("k"), REPORT)
+    exclude(play, records["r"])
+    damage_row(play.node.store.place, play.node.data_keys._known(b"wholes " + play.patients["ada"].key))
+    at_once = closed(play, records["r"], records)
+
+    await load(play, result("h"), REPORT | {"id": "s", "result": [{"reference": "Observation/h"}]})
+
+    assert at_once == closed(play, records["r"], records) == {"k", "r"}
