@@ -268,10 +268,12 @@ class ProblemExpiry(SingleJob):
     follows_blocks = False
     rescan_s = 600.0
 
-    def __init__(self, context: MemberContext, progress: ProgressStore, numbers: PatientNumbers) -> None:
-        """Do nothing before ``run``."""
+    def __init__(
+        self, context: MemberContext, progress: ProgressStore, numbers: PatientNumbers, lasting: Sequence[str] = ()
+    ) -> None:
+        """Problems with a code of ``lasting`` never expire."""
         super().__init__(context)
-        self._progress, self._numbers = progress, numbers
+        self._progress, self._numbers, self._lasting = progress, numbers, lasting
 
     async def do(self) -> bool:
         """Look at each problem that has no patient."""
@@ -282,7 +284,7 @@ class ProblemExpiry(SingleJob):
 
     def _is_open(self, found: Problem) -> bool:
         if found.code != MERGED:
-            return found.time_ms > self._context.wall_ms() - MESSAGES_KEPT_MS
+            return found.code in self._lasting or found.time_ms > self._context.wall_ms() - MESSAGES_KEPT_MS
         return len({owner_of(self._numbers, [each]) for each in (found.entry.partition("/")[2], *found.candidates)}) > 1
 
 

@@ -22,6 +22,8 @@ PROBLEMS_MAX = 100
 WHOLE_FILE = "Patient"
 """The type of a problem that stops the whole file."""
 STAY_UNREAD = "source.stay_unread"
+EXPORT_FAILED = "source.export_failed"
+NOT_EXPORTED = "source.not_exported"
 HOSPITAL = b"hospital"
 """Stands for the patient in problems that have none, such as a refused message."""
 
@@ -140,6 +142,8 @@ class Copies(msgspec.Struct):
     ``patients`` has the number of each patient of the EHR that was found for the file, by id. ``merged`` are the groups
     of ids that the EHR had merged at the last look. ``separated`` has the numbers of the people who were taken out of
     the file, and whether a person has checked the file since. ``number`` is the one that the EHR uses for the patient.
+
+    ``exported_ms`` is the time of the newest Bulk Data export that had the patient.
     """
 
     numbers: tuple[str, ...] = ()
@@ -150,6 +154,7 @@ class Copies(msgspec.Struct):
     number: str = ""
     merged: list[list[str]] = []
     separated: dict[str, bool] = {}
+    exported_ms: int = 0
 
 
 class ProgressStore:
