@@ -12,15 +12,34 @@ function entity(whole, name) {
 
 export const unescaped = (text) => text.replace(/&(#?\w{1,8});/g, entity);
 
-/** The words in HTML, with its line breaks. They become a text node, so nothing in them can run. */
+const DELETED = /^<(?:del|s|strike)[\s>]|\srevised\s*=\s*["']\s*delete|line-through/i;
+const [LOWERED, RAISED] = ['0123456789+-−', '⁰¹²³⁴⁵⁶⁷⁸⁹⁺⁻⁻'];
+const nameOf = (tag) => tag.match(/^<\/?([\w:.-]*)/)[1].toLowerCase();
+const raised = (text) => (/^[\d+−-]+$/.test(text) ? [...text].map((sign) => RAISED[LOWERED.indexOf(sign)]).join('') : text && `^${text}`);
+
+/** Remove the elements that their author has deleted, from texts and tags in turns. One that never ends stays. */
+function withoutDeleted(pieces) {
+  let [start, depth] = [0, 0];
+  for (let place = 1; place < pieces.length; place += 2) {
+    const tag = pieces[place];
+    if (tag.endsWith('/>') || !(depth ? nameOf(tag) === nameOf(pieces[start]) : DELETED.test(tag))) continue;
+    if (!depth) start = place;
+    depth += tag[1] === '/' ? -1 : 1;
+    if (!depth) pieces.fill('', start, place + 1);
+  }
+  return pieces;
+}
+
+/** The words in HTML or in CDA's narrative, with line breaks and exponents. They become a text node, so nothing in them can run. */
 export function plainText(html) {
-  let isHidden = false;
-  const pieces = html.split(/(<[a-z/!?][^<>]*>)/i).map((piece, place) => {
-    if (place % 2 === 0) return isHidden ? '' : piece;
+  let [isHidden, isRaised] = [false, false];
+  const pieces = withoutDeleted(html.split(/(<[a-z/!?][^<>]*>)/i)).map((piece, place) => {
+    if (place % 2 === 0) return isHidden ? '' : isRaised ? raised(unescaped(piece).trim()) : unescaped(piece);
     if (/^<\/?(script|style)\b/i.test(piece)) isHidden = piece[1] !== '/';
+    if (/^<\/?sup\b/i.test(piece)) isRaised = piece[1] !== '/' && !piece.endsWith('/>');
     return /^<(br|\/(p|div|li|tr|h\d))\b/i.test(piece) ? '\n' : /^<\/t[dh]/i.test(piece) ? ' ' : '';
   });
-  return unescaped(pieces.join('')).trim();
+  return pieces.join('').trim();
 }
 
 /** The text in some bytes: by their byte order mark, else in `charset` or UTF-8, else in Windows-1252. */

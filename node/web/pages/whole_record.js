@@ -1,13 +1,18 @@
-// Every element of the records behind a line, as their hospitals wrote them. The records are open already: nothing is fetched.
+// The records behind a line: their facts in words, and their source under a fold. The records are open already: nothing is fetched.
 import { list, readable } from '../js/fhir.js';
 import { resourceShown } from '../js/fhir_xml.js';
 import { plainText, textOf } from '../js/note_text.js';
 import { stated, words } from '../words/words.js';
+import { factsOf } from './record_facts.js';
+import { entriesOf } from './summary/contents.js';
+import { finder } from './summary/entries.js';
 import { ask, h, rows, save } from './view.js';
 
 /** @typedef {Record<string, any>} RecordFile The class of record_list.js, which has no types. */
 
 const DEPTH_MAX = 24;
+/** @type {WeakMap<RecordFile, {count: number, all: import('./record_facts.js').Entry[], find: import('./record_facts.js').Find}>} */
+const READ = new WeakMap();
 
 /**
  * @param {Record<string, any>} holder
@@ -26,29 +31,68 @@ function elementsOf(holder, depth) {
 }
 
 /**
+ * @param {import('./record_facts.js').Fact[]} facts
+ * @returns {HTMLElement}
+ */
+const factList = (facts) => h('dl', { class: 'record-facts' }, facts.map(({ label, texts, parts }) =>
+  h('div', {}, h('dt', {}, label), texts.map((text) => h('dd', {}, text)), parts.length > 0 && h('dd', {}, factList(parts)))));
+
+/**
+ * The entries of all open records. They are read again only after more records were opened.
+ * @param {RecordFile} file
+ */
+function openEntries(file) {
+  const { opened } = file;
+  const known = READ.get(file);
+  if (known && known.count === opened.length) return known;
+  const all = entriesOf(file.contents(opened), new Date(Date.now()).toISOString());
+  const read = { count: opened.length, all, find: finder(all) };
+  READ.set(file, read);
+  return read;
+}
+
+/**
+ * The facts of each entry in a record. A reference may lead to any record that is open.
+ * @param {RecordFile} file
+ * @param {string} record
+ */
+function inWords(file, record) {
+  const { all, find } = openEntries(file);
+  return all.filter((entry) => entry.record === record).map((entry) => {
+    const { facts, unsaid } = factsOf(entry, find);
+    return h('section', {}, entry.unknown.length > 0 && h('p', {}, h('strong', {}, words('whole.notUnderstood'))), factList(facts),
+      unsaid > 0 && h('p', { class: 'soft' }, words('whole.unsaid', { count: unsaid })));
+  });
+}
+
+/**
  * @param {RecordFile} file
  * @param {string} record
  * @param {boolean} isOpen
  */
-function recordOf({ here, listed }, record, isOpen) {
-  const { content } = here.opened.get(record);
+function recordOf(file, record, isOpen) {
+  const { content } = file.here.opened.get(record);
   const resource = resourceShown(content);
   const { title, moment } = readable(resource ?? {});
   const body = h('div', { class: 'stack' });
-  const fill = () => body.replaceChildren(resource ? elementsOf(resource, 0) : h('p', { class: 'written' }, textOf(content) || words('whole.inFile')),
-    h('p', {}, h('button', { onclick: () => save(content, record.slice(0, 12)) }, words('whole.save'))));
+  const saving = () => h('p', {}, h('button', { onclick: () => save(content, record.slice(0, 12)) }, words('whole.save')));
+  const fill = () => body.replaceChildren(...(resource
+    ? [...inWords(file, record), h('details', { class: 'source-fold' }, h('summary', {}, words('whole.source')), elementsOf(resource, 0))]
+    : [h('p', { class: 'written' }, textOf(content) || words('whole.inFile'))]), saving());
   if (isOpen) fill();
-  const heading = [title, moment && stated(moment), here.names.hospital(listed.get(record).custodian)].filter(Boolean).join(', ');
+  // A resource without a name has only its type as a title, which is a word for programs.
+  const name = title !== resource?.resourceType && title;
+  const heading = [name, moment && stated(moment), file.here.names.hospital(file.listed.get(record).custodian)].filter(Boolean).join(', ');
   return h('li', {}, h('details', { class: 'wide', open: isOpen, ontoggle: () => body.childElementCount || fill() }, h('summary', {}, heading), body));
 }
 
 /**
- * Some records as folds.
+ * Some records as folds. The first is open.
  * @param {RecordFile} file
  * @param {string[]} records
  */
-export const wholeRecords = (file, records, isFirstOpen = true) =>
-  rows(records, (/** @type {string} */ record) => recordOf(file, record, isFirstOpen && record === records[0]));
+export const wholeRecords = (file, records) =>
+  rows(records, (/** @type {string} */ record) => recordOf(file, record, record === records[0]));
 
 /**
  * A line's title, as a button that opens its records.

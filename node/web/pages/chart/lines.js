@@ -55,7 +55,7 @@ export function openLine({ file }, line) {
   const history = line.history?.();
   const records = [...new Set([...line.records, ...(history ?? []).flatMap((/** @type {Line} */ { points }) => points.map((/** @type {Line} */ { record }) => record))])];
   ask(line.title, html`<p>${[line.value, line.flag, line.range && words('chart.usual', { range: line.range }), ...line.notes, dateOf(line), ...line.hospitals].filter(Boolean).join(' · ')}</p>`,
-    history && fullPlots(history), history && html`<h3>${words('chart.wholeRecords')}</h3>`, wholeRecords(file, records, !history));
+    history && fullPlots(history), history && html`<h3>${words('chart.wholeRecords')}</h3>`, wholeRecords(file, records));
 }
 
 /** @param {string} mark */

@@ -1,0 +1,171 @@
+// A FHIR resource as labelled facts in words. What has no words here is counted, so that the page can point to the source.
+import { plainText, textOf } from '../js/note_text.js';
+import { hasWords, words } from '../words/words.js';
+import { dosageOf } from './summary/dosage.js';
+import { Elements, numberWords, quantityWords, rangeWords, ratioWords } from './summary/elements.js';
+import { list, named, string, unique } from './summary/entries.js';
+import { medicineName } from './summary/medicines.js';
+import { momentWords, periodWords } from './summary/timing.js';
+import { judge, measured } from './summary/values.js';
+
+/** @typedef {import('./summary/elements.js').Fhir} Fhir */
+/** @typedef {import('./summary/contents.js').Entry} Entry */
+/** @typedef {(entry: Entry, reference: any) => Fhir | undefined} Find */
+/** @typedef {{label: string, texts: string[], parts: Fact[]}} Fact */
+
+/** For each label, in the order of the page: its elements, without the type that FHIR adds to the name of a choice. */
+const ELEMENTS = {
+  what: 'code vaccineCode title name deviceName substance',
+  medicine: 'medication',
+  forbidden: 'doNotPerform',
+  result: 'value dataAbsentReason',
+  flag: 'interpretation',
+  range: 'referenceRange',
+  dose: 'dosageInstruction dosage doseQuantity',
+  reaction: 'manifestation',
+  severity: 'severity',
+  risk: 'criticality',
+  status: 'status docStatus clinicalStatus lifecycleStatus',
+  certainty: 'verificationStatus',
+  statusReason: 'statusReason',
+  intent: 'intent',
+  reported: 'reported',
+  reason: 'reasonCode reasonReference',
+  conclusion: 'conclusion conclusionCode summary outcome',
+  kind: 'type class category',
+  when: 'effective occurrence performed period date whenHandedOver',
+  began: 'onset',
+  ended: 'abatement',
+  last: 'lastOccurrence',
+  prescribed: 'authoredOn',
+  recorded: 'recordedDate recorded dateAsserted issued created',
+  born: 'birthDate',
+  sex: 'gender',
+  died: 'deceased',
+  site: 'bodySite site',
+  route: 'route exposureRoute',
+  method: 'method',
+  sample: 'specimen',
+  amount: 'quantity',
+  lot: 'lotNumber serialNumber',
+  maker: 'manufacturer',
+  about: 'subject patient',
+  focus: 'focus relationship',
+  by: 'requester performer recorder asserter author informationSource participant',
+  place: 'location serviceProvider custodian',
+  members: 'result hasMember',
+  note: 'note comment description',
+  file: 'content presentedForm',
+  text: 'text',
+};
+const LABELS = new Map(Object.entries(ELEMENTS).flatMap(([label, names]) => names.split(' ').map((name) => [name, label])));
+const CHOICE = /(CodeableConcept|Reference|DateTime|Instant|Period|Quantity|Range|Ratio|String|Boolean|Integer|Age|Time|Date)$/;
+const PARTS = ['component', 'reaction', 'section', 'condition'];
+// These serve programs: they tell a reader nothing that the other elements do not.
+const TECHNICAL = ['resourceType', 'id', 'meta', 'identifier', 'language', 'contained', 'encounter', 'entry'];
+const DEPTH_MAX = 6;
+
+/** @param {string} code */
+function codeWords(code) {
+  const known = [`status.${code}`, `fact.code.${code}`].find(hasWords);
+  return known ? words(known) : code;
+}
+
+/** @param {Fhir} name */
+const nameWords = (name) => string(name.text) || [...list(name.prefix), ...list(name.given), name.family].map(string).filter(Boolean).join(' ');
+
+/**
+ * Return the words for a value of any type, by its form; empty if the page has none.
+ * @param {any} value
+ * @param {(reference: Fhir) => Fhir | undefined} follow
+ * @returns {string}
+ */
+function valueWords(value, follow) {
+  if (typeof value === 'boolean') return words(value ? 'records.yes' : 'records.no');
+  if (typeof value === 'number') return numberWords(value);
+  if (typeof value === 'string') return (/^\d{4}-\d\d/.test(value) && momentWords(value)) || codeWords(value.trim());
+  if (!value || typeof value !== 'object' || Array.isArray(value)) return '';
+  if (value.div) return plainText(string(value.div));
+  if (value.attachment || value.contentType) {
+    const { data, contentType, title } = value.attachment ?? value;
+    return (string(data) && textOf(data, string(contentType))) || [string(title), words('whole.inFile')].filter(Boolean).join(': ');
+  }
+  if (value.family || value.given) return nameWords(value);
+  if (value.reference) return string(value.display) || titleOf(follow(value));
+  const actor = value.actor ?? value.individual ?? value.location;
+  if (actor && !actor.actor && !actor.individual && !actor.location) return valueWords(actor, follow);
+  const amount = [quantityWords, rangeWords, ratioWords, periodWords].map((toWords) => Elements.read(value, [], toWords)).find(Boolean);
+  return amount || codeWords(named(value) || string(value.display) || string(value.name) || string(value.code));
+}
+
+/** @param {Fhir | undefined} resource */
+function titleOf(resource) {
+  if (!resource) return '';
+  const [name] = list(resource.name);
+  const value = measured(resource);
+  const title = string(name) || (name && nameWords(name)) || named(resource.code) || named(list(resource.type)[0]);
+  return title && value ? `${title}: ${value.text} ${value.unit}`.trim() : title;
+}
+
+/**
+ * The facts that the chart also shows, in the chart's words.
+ * @param {Fhir} element
+ * @param {Entry} entry
+ * @param {Find} find
+ * @returns {Record<string, string | false | undefined>}
+ */
+function chartWords(element, entry, find) {
+  const value = measured(element);
+  const { range, flag } = judge(element, value ?? { unit: '' });
+  return {
+    result: value ? `${value.text} ${value.unit}`.trim() : '',
+    range,
+    flag,
+    dose: dosageOf(element, entry.now).text,
+    medicine: (element.medicationReference || element.medicationCodeableConcept) && (medicineName({ ...entry, resource: element }, find).name || words('chart.unnamedMedicine')),
+  };
+}
+
+/**
+ * Return an entry's facts, and how many of its elements only the source shows.
+ * @param {Entry} entry
+ * @param {Find} find
+ * @returns {{facts: Fact[], unsaid: number}}
+ */
+export function factsOf(entry, find) {
+  let unsaid = 0;
+  /** @type {(value: any) => string} */
+  const say = (value) => valueWords(value, (reference) => find(entry, reference));
+
+  /** @type {(element: Fhir, depth: number) => Fact[]} */
+  function factsIn(element, depth) {
+    const ofChart = chartWords(element, entry, find);
+    /** @type {Map<string, string[]>} */
+    const found = new Map(Object.keys(ELEMENTS).map((label) => [label, list(ofChart[label] || null)]));
+    /** @type {Fact[]} */
+    const parts = [];
+    for (const [name, values] of Object.entries(element)) {
+      const label = LABELS.get(name) ?? LABELS.get(name.replace(CHOICE, '')) ?? '';
+      if (TECHNICAL.includes(name) || ofChart[label] || (name === 'text' && isGenerated(element, values))) continue;
+      for (const value of list(values)) {
+        const inner = PARTS.includes(name) && depth < DEPTH_MAX && value && typeof value === 'object' ? factsIn(value, depth + 1) : [];
+        const text = label && say(value);
+        if (inner.length) parts.push({ label: words(name === 'reaction' ? 'fact.reaction' : 'fact.part'), texts: [], parts: inner });
+        else if (text) found.get(label)?.push(text);
+        // A reference without a name says only whose record this is.
+        else if (label !== 'about') unsaid += 1;
+      }
+    }
+    const own = [...found].filter(([, texts]) => texts.length);
+    return [...own.map(([label, texts]) => ({ label: words(`fact.${label}`), texts: unique(texts), parts: [] })), ...parts];
+  }
+
+  return { facts: factsIn(entry.resource, 0), unsaid };
+}
+
+/**
+ * Whether a narrative only repeats a resource's elements.
+ * @param {Fhir} element
+ * @param {any} narrative
+ */
+const isGenerated = (element, narrative) => Boolean(element.resourceType) && narrative?.status === 'generated';
