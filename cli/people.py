@@ -76,6 +76,7 @@ _SECTIONS = {
     "Keys and hospitals": ("recover", "link", "links", "unlink", "choose-hospital"),
     "Rights over the data": ("export", "forget"),
     "Patients without a key": ("claim", "confirm-claim", "checks", "object", "objections"),
+    "Files of the wrong person": ("freeze", "unfreeze", "freezes", "other-files"),
 }
 
 
@@ -88,13 +89,17 @@ _SECTIONS = {
         "export": "cli.export:export_file",
         "find": "cli.patient_names:find",
         "forget": "cli.patient_names:forget",
+        "freeze": "cli.closures:freeze",
+        "freezes": "cli.closures:freezes",
         "move-number": "cli.patient_names:move_number",
         "name": "cli.patient_names:name",
         "object": "cli.unclaimed:object_to_file",
         "objections": "cli.unclaimed:objections",
+        "other-files": "cli.closures:other_files",
         "recover": "cli.key:recover",
         "searches": "cli.patient_names:searches",
         "show-number": "cli.patient_names:show_number",
+        "unfreeze": "cli.closures:unfreeze",
     },
     sections=_SECTIONS,
 )

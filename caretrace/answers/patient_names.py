@@ -189,3 +189,36 @@ class ObjectionNotes(Struct, kw_only=True):
     """The objections, the newest first."""
 
     objections: list[ObjectionNote]
+
+
+class Freeze(Struct, kw_only=True):
+    """A frozen file. Only the ``member`` that froze it knows by whom and why, and who is ``not_told`` yet."""
+
+    patient: Did
+    member: str
+    time: Time
+    by: str | None
+    reason: str | None
+    not_told: list[str]
+
+
+class Freezes(Struct, kw_only=True):
+    """The freezes that are in force, the newest first."""
+
+    freezes: list[Freeze]
+
+
+class OtherFile(Struct, kw_only=True):
+    """A file that fitted the same search, with its hospital. ``separated_by`` has said that it is another person's."""
+
+    patient: Did
+    member: str
+    separated_by: str | None
+
+
+class OtherFileList(Struct, kw_only=True):
+    """The files that may be the same person's, and the hospitals that have not compared yet."""
+
+    patient: Did
+    files: list[OtherFile]
+    unanswered: list[str]

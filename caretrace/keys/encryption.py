@@ -647,13 +647,29 @@ def read_link(
     secrets: Sequence[bytes], sealed: Sequence[bytes], chain_id: bytes, patient: bytes
 ) -> tuple[bytes, bytes] | None:
     """Return the other DID that a patient has linked, and the key that signed it; None if it is not sealed to us."""
+    said = open_link(secrets, sealed, chain_id, patient)
+    return None if said is None else (said[:32], said[32:64])
+
+
+def open_link(secrets: Sequence[bytes], sealed: Sequence[bytes], chain_id: bytes, patient: bytes) -> bytes | None:
+    """Return the content of a link, which ``signer_of_link`` accepts; None if it is not sealed to us."""
     for each in sealed:
         with suppress(SealError, SignatureError):
             said = _open_with_any(secrets, each, _link_info(chain_id, patient))
-            other, key, signature = said[:32], said[32:64], said[64:]
-            verify_signature(key, _link_preimage(Same(chain_id, patient, other)), signature)
-            return other, key
+            signer_of_link(said, chain_id, patient)
+            return said
     return None
+
+
+def signer_of_link(said: bytes, chain_id: bytes, patient: bytes) -> tuple[bytes, bytes]:
+    """Return the other DID in the content of a patient's link, and the key that signed it.
+
+    Raises:
+        SignatureError: that key did not sign it.
+    """
+    other, key, signature = said[:32], said[32:64], said[64:]
+    verify_signature(key, _link_preimage(Same(chain_id, patient, other)), signature)
+    return other, key
 
 
 def _link_info(chain_id: bytes, patient: bytes) -> bytes:

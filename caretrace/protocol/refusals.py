@@ -1318,6 +1318,21 @@ AT_THE_NODE: dict[str, Refusal] = {
         "a patient without a key needs a number, a name and a birth date",
         "store them first: caretrace patient name",
     ),
+    "file.frozen": Refusal(
+        "the hospital has frozen this patient's file, so nobody can read its records",
+        "ask the hospital that has the record",
+        "refused",
+    ),
+    "record.misfiled": Refusal(
+        "this record belongs to another patient, and was withdrawn from this file",
+        "if you have used it, ask its hospital",
+        "refused",
+    ),
+    "record.in_doubt": Refusal(
+        "this record stays closed, because the patient may have excluded it in a file at another hospital",
+        "ask the patient, or the hospital that has the record",
+        "refused",
+    ),
     "record.waits": Refusal(
         "a clinician explains this record to the patient before the patient can read it",
         "ask the hospital for that talk, or read the record after that time",

@@ -32,6 +32,8 @@ PROGRAM = "program"
 """The role of a program that acted without a person."""
 MARK = "mark-mistaken"
 """The act of an officer's line that calls another one mistaken. Its purpose has that line's id, and the day."""
+MISFILED_READ, OTHER_FILE = "read-misfiled", "other-file"
+"""The acts of the lines in ``node.access_log.notices``."""
 AHEAD_MAX_MS = 26 * 3_600_000
 """How far a reported time may be in the future. A wrong time zone explains no more than this."""
 

@@ -374,10 +374,15 @@ class LabelRules:
         state, known = services.ledger.state, services.held.knowledge().known
         if request.scope.get("asked") is None:
             await services.listings.note(did, None)
-        records, shown = current_records(state, did), list[SensitiveRecord]()
+        records, shown, clear = current_records(state, did), list[SensitiveRecord](), services.clearance.for_request()
+
+        def is_open(record: tuple[bytes, object]) -> bool:
+            """The topics of a frozen file, or of a misfiled record, may be another person's."""
+            return not clear(record[0], None).closed
+
         # In turns, so that a large file does not delay agreement.
         while some := await in_thread(lambda: dict(islice(records, PREVIEWED_PER_TURN)), reads_only=True):
-            topics = await in_thread(find_topics, state, some.items(), denials, known, reads_only=True)
+            topics = await in_thread(find_topics, state, filter(is_open, some.items()), denials, known, reads_only=True)
             # The topic of a result that waits for a conversation would tell the patient the result.
             waits = await services.waiting.until(list(topics))
             shown += [

@@ -172,7 +172,8 @@ class _Scan:
                 result.gaps.add_refused(candidate.custodian, candidate.record, problem)
             elif problem and problem.status == 403 and candidate.kind and not is_list:
                 # The custodian has named the record, so it is not shut out. Its absence would mislead the clinician.
-                refusal = no_consent(asked, problem.code, _NOT_READABLE)
+                is_by_consent = problem.code.startswith("consent.")
+                refusal = no_consent(asked, problem.code, _NOT_READABLE) if is_by_consent else problem
                 result.gaps.add_refused(candidate.custodian, candidate.record, refusal)
             if is_list:
                 entry = msgspec.convert(candidate.entry, Record, from_attributes=True)

@@ -946,6 +946,8 @@ class PatientSearch:
         self._files = files
         self.look_up: Callable[[Query], Awaitable[bool]] | None = None
         """Stores the names of the EHR's patients who fit an emergency's search, and tells whether it has finished."""
+        self.on_emergency: Callable[[Query, bytes, Sequence[Match]], Awaitable[None]] | None = None
+        """Gets an emergency's search, its practitioner, and this hospital's matches, before they are shown."""
         self._found: dict[tuple[bytes, bytes], tuple[int, Match]] = {}
         self._hour = 0
         self._tried = defaultdict[bytes, set[str]](set)
@@ -976,11 +978,11 @@ class PatientSearch:
         return found, silent
 
     async def _find_everywhere(self, query: Query, who: bytes) -> tuple[list[Match], list[str]]:
-        found, is_finished = await self._in_emergency(query, is_for_others=False)
+        found, is_finished = await self._in_emergency(query, who, is_for_others=False)
         others, silent = list[Match](), list[str]()
         if query.name and query.birth_date:
             request = _Request(who, self._context.ledger.head.header.height, query.name, query.birth_date, ())
-            others, silent = await self._ask(dict.fromkeys(self._hospitals(), request))
+            others, silent = await self._ask(dict.fromkeys(self.hospitals(), request))
         elif not found:
             # The other hospitals do not know this one's numbers.
             await self._note(who, self._context.member, found, everywhere=True, **msgspec.structs.asdict(query))
@@ -988,10 +990,12 @@ class PatientSearch:
             raise SearchError("search.incomplete", detail, "birth_date" if query.name else "name")
         return _once([*found, *others]), silent + ([] if is_finished else [self._context.member])
 
-    async def _in_emergency(self, query: Query, *, is_for_others: bool) -> tuple[list[Match], bool]:
+    async def _in_emergency(self, query: Query, who: bytes, *, is_for_others: bool) -> tuple[list[Match], bool]:
         """Return this hospital's patients with their files, and whether the answer is complete."""
         is_looked_up = await self.look_up(query) if self.look_up else True
         found, is_finished = await self._files.for_emergency(await in_thread(self._matches, query, is_for_others))
+        if self.on_emergency:
+            await self.on_emergency(query, who, found)
         # An EHR that is down must not hide a patient whom the node knows.
         return found, is_finished and (is_looked_up or any(each.is_exact for each in found))
 
@@ -1010,6 +1014,10 @@ class PatientSearch:
                 detail = f"you have tried {NUMBERS_PER_HOUR} numbers in this hour; add the patient's birth date"
                 raise SearchError("search.too_many", detail, "birth_date")
             self._tried[who].add(query.number)
+
+    def fitting(self, query: Query) -> list[Match]:
+        """Return the patients who fit a search as closely as another hospital requires. This blocks on the disk."""
+        return self._matches(query, is_for_others=True)
 
     def _matches(self, query: Query, is_for_others: bool) -> list[Match]:
         days = birth_dates(query.birth_date, self.today)
@@ -1117,7 +1125,7 @@ class PatientSearch:
         )
         await in_thread(self.notes.add, msgspec.structs.replace(note, **asked))
 
-    def _hospitals(self) -> list[str]:
+    def hospitals(self) -> list[str]:
         """Return the other members that treat patients. Before they vote on that, go by their roles and staff."""
         state = self._context.state
 
@@ -1202,13 +1210,18 @@ class PatientSearch:
     async def _answer(self, peer: str, request: _Request) -> list[Match] | None:
         if request.patients:
             return await in_thread(lambda: self._own(self._treated(request.practitioner, request.patients)))
-        typed = {"name": one_line(request.name), "birth_date": one_line(request.birth_date)}
         is_asked = TREATING.get(self._context.state, peer) is not False
-        found, is_finished = await self._in_emergency(Query(**typed), is_for_others=True) if is_asked else ([], True)
+        query, who = Query("", one_line(request.name), one_line(request.birth_date)), request.practitioner
+        found, is_finished = await self._in_emergency(query, who, is_for_others=True) if is_asked else ([], True)
         # Without one of the patients, the answer would say that this hospital does not know them.
         found = _once(each for each in found if each.did and is_finished)
-        await self._note(request.practitioner, peer, found, everywhere=True, **typed)
+        await self.note_for(peer, who, query, found)
         return found if is_finished else None
+
+    async def note_for(self, peer: str, who: bytes, query: Query, found: Sequence[Match]) -> None:
+        """Note that another hospital learns of patients for an emergency's search. Raises ``NoteError``."""
+        typed = {"name": one_line(query.name), "birth_date": one_line(query.birth_date)}
+        await self._note(who, peer, found, everywhere=True, **typed)
 
 
 def _once(matches: Iterable[Match]) -> list[Match]:

@@ -6,6 +6,7 @@
   (``new_ids``, if it must be filed again). ``medicines`` inserts its Medication. ``misfiled`` corrects wrong
   results later.
 * It is stored in ``node.vault``. ``held_records`` opens and checks it.
+* ``clearance`` decides whether it may go out, also by the ``closures`` of frozen files and misfiled records.
 * It goes out: ``record_search`` finds it, ``access`` releases it to a reader, and ``copies`` gives it to another
   member. ``erasure`` destroys it. Each file has the messages that nodes exchange about its subject.
   ``access`` uses ``expected_permits`` to serve in the block of the request, and ``content_kinds`` for titles.

@@ -36,10 +36,11 @@ from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
 from caretrace.protocol.codes import EMERGENCY_ROLES
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.record import ReleaseLabels, ReleaseRecord, release_preimage
+from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from caretrace.protocol.study import EXPORT_SINCE
 from caretrace.protocol.treatment import BY_CLAIM
-from node.contracts.access import is_shut_by_holder, releasing_members, served_at_once, why_withheld
+from node.contracts.access import releasing_members, served_at_once, why_withheld
 from node.contracts.entries import ACCESSES, PEOPLE, RECORDS, AccessEntry, Patient, RecordEntry, acts_for, present_name
 from node.contracts.protocol import version_in_force
 from node.contracts.record import RELEASES, clinician_of, must_give_back
@@ -65,9 +66,10 @@ from node.member.custodian import (
 from node.member.peer_service import RAW, PeerService
 from node.member.threads import in_thread
 from node.member.together import Batcher
+from node.records.clearance import DENIED, Clearance, RecordClearance
 from node.records.content_kinds import ContentKind, kind_of_blob
 from node.records.expected_permits import expect_permit
-from node.records.held_records import KeptRecord, Knowledge, find_label_key
+from node.records.held_records import Knowledge, find_label_key
 from node.records.labels import has_hidden_labels, read_labels
 from node.vault.data_keys import DataKey, DataKeys
 from node.vault.errors import BlobDamagedError, VaultError, VaultUnreachableError
@@ -219,6 +221,16 @@ class RepeatedRead(NamedTuple):
     permit: AccessEntry
 
 
+class FoundRecord(NamedTuple):
+    """Where this member keeps a record, and what decides who gets it."""
+
+    location: Location
+    clearance: RecordClearance
+
+
+_Finder = Callable[[bytes], FoundRecord]
+
+
 @dataclass(frozen=True, slots=True)
 class _HeldRecord:
     """A permit, its record, and where this member keeps it."""
@@ -237,7 +249,7 @@ class _HeldRecord:
 class _OpenedRecord:
     """A record that is ready to be served: its place, key and kind, and its ciphertext if that is short."""
 
-    place: KeptRecord
+    place: FoundRecord
     data_key: DataKey
     kind: ContentKind
     data: bytes | None
@@ -251,6 +263,7 @@ class Gatekeeper:
         context: MemberContext,
         vault: Vault,
         data_keys: DataKeys,
+        clearance: Clearance,
         foreseen: Callable[[], StateReader],
         checked: trio.Event,
         note_repeats: Callable[[Sequence[RepeatedRead], int], None],
@@ -263,12 +276,11 @@ class Gatekeeper:
         self._context = context
         self._vault = vault
         self._data_keys = data_keys
+        self.clearance = clearance
         self._foreseen = foreseen
         self.checked = checked
         self.on_failed_read: Callable[[bytes], None] = lambda _record: None
         """Gets each record that a reader may have, and that is missing or damaged here. Any thread calls it."""
-        self.checks: list[Callable[[AccessEntry, RecordEntry], Awaitable[None]]] = []
-        """Each raises ``WithheldError`` for a permit that this member refuses by what only it knows."""
         self.waiting = WaitingRecords(context, data_keys)
         self._note_repeats = note_repeats
         # One call serves up to 64 permits.
@@ -322,8 +334,7 @@ class Gatekeeper:
         access, draft = expected
         with suppress(WithheldError):
             permit = await self._wanted(peer, access, draft)
-            knowledge = Knowledge(context.state, self._data_keys)
-            await in_thread(self._open, peer, access, permit.record, draft, knowledge, reads_only=True)
+            await in_thread(self._open, peer, access, permit.record, draft, self._finder(), reads_only=True)
             if ACCESSES.get(context.state, access) is None:
                 # Only the call for a single permit may be in the block of its request.
                 serving = self._signed("access.served", ServeAccess(access))
@@ -452,12 +463,12 @@ class Gatekeeper:
             except WithheldError as error:
                 withheld[access] = error
         state, found = self._foreseen(), dict[bytes, _OpenedRecord | WithheldError]()
-        waiting, done, knowledge = iter(records.items()), trio.Event(), Knowledge(self._context.state, self._data_keys)
+        waiting, done, find = iter(records.items()), trio.Event(), self._finder()
 
         def open_next() -> None:
             for access, record in waiting:
                 try:
-                    found[access] = self._open(peer, access, record, state, knowledge)
+                    found[access] = self._open(peer, access, record, state, find)
                 except WithheldError as error:
                     found[access] = error
 
@@ -502,11 +513,9 @@ class Gatekeeper:
         earlier = self._early_servings.items()
         self._early_servings = {access: call for access, call in earlier if access in self._unreleased} | servings
 
-    def _open(self, peer: str, access: bytes, record: bytes, state: StateReader, knowledge: Knowledge) -> _OpenedRecord:
+    def _open(self, peer: str, access: bytes, record: bytes, state: StateReader, find: _Finder) -> _OpenedRecord:
         """Open the record of a permit, if this member would release it. This blocks on the vault."""
-        place = self._find(record, knowledge)
-        if isinstance(place, WithheldError):
-            raise place
+        place = find(record)
         held = self._permitted(peer, access, state, place)
         data_key = self._read(held, self._data_keys.get, record)
         beginning = self._read(held, self._vault.read, held.location.blob, 0)
@@ -576,17 +585,17 @@ class Gatekeeper:
             detail = "the custodian's node does not have the block of the permit yet; ask again"
             raise WithheldError(VaultUnreachableError.code, detail)
 
-    async def _asked_for(self, peer: str, access_id: bytes) -> KeptRecord:
+    async def _asked_for(self, peer: str, access_id: bytes) -> FoundRecord:
         return await self.find((await self._wanted(peer, access_id, self._context.state)).record)
 
     async def _wanted(self, peer: str, access_id: bytes, state: StateReader) -> AccessEntry:
         """Return a permit whose record may be opened.
 
         Raises:
-            WithheldError: there is no such permit, one of the ``checks`` refuses it, or the patient has to wait.
+            WithheldError: there is no such permit, the clearance refuses it, or the patient has to wait.
         """
         access, record = self._found(peer, access_id, state)
-        for check in self.checks:
+        for check in self.clearance.permit_checks:
             await check(access, record)
         if until_ms := await self.waiting.delay(access.requester, access.record):
             raise WithheldError(WAITS, why_waits(record.custodian, until_ms))
@@ -610,15 +619,16 @@ class Gatekeeper:
         return access, record
 
     def _permitted(
-        self, peer: str, access_id: bytes, state: StateReader, place: KeptRecord, *, is_view: bool = False
+        self, peer: str, access_id: bytes, state: StateReader, place: FoundRecord, *, is_view: bool = False
     ) -> _HeldRecord:
         access, record = self._found(peer, access_id, state)
         now_ms = max(self._context.ledger.head.header.time_ms, self._context.wall_ms())
         if code := why_withheld(state, access, record, now_ms):
             raise WithheldError(code, "the permit is no longer valid")
-        if is_shut_by_holder(state, access, record, now_ms, place.known):
-            raise WithheldError("consent.denied", _DENIED_BY_MORE)
-        if access.study and not is_view and not may_have_names(state, access, record, now_ms // 1000, place.known):
+        if code := place.clearance.for_permit(state, access, now_ms):
+            raise WithheldError(code, _DENIED_BY_MORE if code == DENIED else refusal_of(code).words)
+        known = place.clearance.known
+        if access.study and not is_view and not may_have_names(state, access, record, now_ms // 1000, known):
             raise _view_only()
         return _HeldRecord(access, record, place.location)
 
@@ -651,23 +661,27 @@ class Gatekeeper:
         self.on_failed_read(held.access.record)
         return WithheldError("record.damaged", "the custodian's copy is damaged; its operator was notified")
 
-    async def find(self, record: bytes) -> KeptRecord:
+    async def find(self, record: bytes) -> FoundRecord:
         """Return where this member keeps a record, and what it knows about the record.
 
         Raises:
             WithheldError: it is not here.
         """
-        found = await in_thread(self._find, record, Knowledge(self._context.state, self._data_keys), reads_only=True)
-        if isinstance(found, WithheldError):
-            raise found
-        return found
+        return await in_thread(self._finder(), record, reads_only=True)
 
-    def _find(self, record: bytes, knowledge: Knowledge) -> KeptRecord | WithheldError:
-        try:
-            return knowledge.kept(record)
-        except SealError:
-            self.on_failed_read(record)
-            return _not_held()
+    def _finder(self) -> _Finder:
+        """Return what ``find`` does as a function that blocks, for the records of one request."""
+        knowledge, clear = Knowledge(self._context.state, self._data_keys), self.clearance.for_request()
+
+        def find(record: bytes) -> FoundRecord:
+            try:
+                kept = knowledge.kept(record)
+            except SealError:
+                self.on_failed_read(record)
+                raise _not_held() from None
+            return FoundRecord(kept.location, clear(record, kept.known))
+
+        return find
 
     async def note_label_key(self, patient: bytes, member: str) -> None:
         """Record on the ledger that a member gets a key of a patient's labels, and wait for the commit.

@@ -24,9 +24,9 @@ from caretrace.keys.encryption import (
     sealed_size_bytes,
 )
 from caretrace.protocol.codec import UINT_MAX, Bytes32, DecodeError, Form, Uint, Value, encode
+from caretrace.protocol.refusals import refusal_of
 from node.contracts.entries import MEMBERS, RECORDS, RecordEntry, acts_for
-from node.contracts.policy import RecordFacts
-from node.contracts.record import may_have_copy, must_give_back
+from node.contracts.record import must_give_back
 from node.contracts.record_state import keeping_members, load_holders, serving_members
 from node.member.context import MemberContext
 from node.member.custodian import (
@@ -42,6 +42,7 @@ from node.member.custodian import (
 from node.member.peer_service import PeerService
 from node.member.threads import in_thread
 from node.records.access import Gatekeeper
+from node.records.clearance import DENIED
 from node.records.erasure import destroy
 from node.records.held_records import ALL_READ, RecordLinks
 from node.vault.data_keys import DataKey, DataKeys
@@ -221,17 +222,19 @@ class Copies:
             # A custodian that has lost its record also gets it from a copy that was taken back.
             is_rescue = acts_for(peer, held.entry.custodian, self._context.state)
             self._held(request.record, self._context.member, must_be_permitted=not is_rescue)
-            location, known = await self._gatekeeper.find(request.record)
+            location, clearance = await self._gatekeeper.find(request.record)
             if request.offset == DETAILS_OFFSET:
                 self._asked_for_details.add((peer, request.record))
                 return Chunk(sealed_size_bytes(location.size_bytes), encode(location.details))
             if request.offset == INTACT_OFFSET:
                 return Chunk(await in_thread(self._check, request.record, location, reads_only=True), b"")
             if request.offset is None:
+                time_s = self._context.ledger.head.header.time_ms // 1000
+                if code := clearance.for_copy(self._context.state, peer, time_s):
+                    why = "the patient has not permitted this member to have a copy"
+                    raise CopyError("record.not_permitted", why if code == DENIED else refusal_of(code).words)
                 key = await in_thread(self._data_keys.get, request.record)
                 log.info("%s is given the key of record %s, which it holds too", peer, request.record.hex())
-                if not self._may_give(peer, request.record, held.entry, known):
-                    raise CopyError("record.not_permitted", "the patient has not permitted this member to have a copy")
                 # Attack: an older release decides by the ledger alone, so it would serve the copy to excluded readers.
                 lacks_details = location.details and (peer, request.record) not in self._asked_for_details
                 if lacks_details and not is_rescue:
@@ -275,15 +278,6 @@ class Copies:
         if must_be_permitted and must_give_back(self._context.state, member, record, entry, time_s):
             raise CopyError("record.not_permitted", f"the patient has taken back the copy at {member}")
         return _HeldRecord(entry, members)
-
-    def _may_give(self, peer: str, record: bytes, entry: RecordEntry, known: RecordFacts) -> bool:
-        """Return whether a holder may have a copy. This member knows more about the record than the ledger.
-
-        The custodian has the patient's permission in any case.
-        """
-        state, time_s = self._context.state, self._context.ledger.head.header.time_ms // 1000
-        is_custodian = acts_for(peer, entry.custodian, state)
-        return is_custodian or may_have_copy(state, peer, record, entry, time_s, known=known)
 
     def _sealed(self, peer: str, record: bytes, entry: RecordEntry, data_key: bytes, location: Location) -> CopiedKey:
         member = MEMBERS.get(self._context.state, peer)

@@ -30,6 +30,7 @@ from node.member.custodian import CommitFeed, why_refused
 from node.member.threads import in_thread
 from node.people.patient_names import PatientNumbers
 from node.records.classification import UNRECOGNISED, MisfiledRecords, ReviewedRecord, filed_by
+from node.records.closures import Closures
 from node.records.deposits import About, DepositedRecord, Deposits, withdrawal_of
 from node.records.fact_index import VersionFacts
 from node.records.filing_plan import (
@@ -158,6 +159,7 @@ class FilingParts:
     known: KnownRecords
     held: HeldRecords
     misfiled: MisfiledRecords
+    closures: Closures
     wholes: RecordLinks
     patient_numbers: PatientNumbers
     turns: PatientTurns
@@ -917,13 +919,23 @@ class Storing:
         if entry and entry.patient != plan.file.patient:
             file = await in_thread(PatientFile, self._known, entry.patient)
             first = self._known.first_of(IdKind.RECORD.parse(record))
-            if (document := await in_thread(file.document, first)) and not document.newest.withdrawn:
-                # If the ledger refuses the new record, the old one must stay. Otherwise neither patient would have it.
-                await self._require_registered(added)
-                if done := await self.register_again(
-                    file, first, About(patient=entry.patient, categories=(), withdraws=True)
-                ):
-                    await self._require_registered(done[0])
+            # If the ledger refuses the new record, the old one must stay. Otherwise neither patient would have it.
+            await self._require_registered(added)
+            if done := await self.withdraw_misfiled(file, first, plan.file.patient):
+                await self._require_registered(done)
+
+    async def withdraw_misfiled(
+        self, file: PatientFile, record: str, right_patient: bytes | None
+    ) -> DepositedRecord | None:
+        """Close all versions of another patient's record, and withdraw it. Return the withdrawal, if it is new."""
+        document = await in_thread(file.document, record)
+        if document is None:
+            return None
+        versions, is_current = file.ids(record), not document.newest.withdrawn
+        await self._parts.closures.misfile(versions, len(versions) + is_current, right_patient)
+        about = About(patient=file.patient, categories=(), withdraws=True)
+        done = await self.register_again(file, record, about) if is_current else None
+        return done[0] if done else None
 
     async def _require_registered(self, made: DepositedRecord) -> None:
         """Wait until the ledger has a version.

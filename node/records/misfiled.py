@@ -347,9 +347,7 @@ class MixupReview:
         right = await self._file(entry.patient)
         own, other = await in_thread(file.topics, moved.record), await in_thread(right.topics, moved.other)
         await self._storing.carry_out(Plan(right, topics={moved.other: other._replace(all=own.all | other.all)}))
-        await self._storing.register_again(
-            file, moved.record, About(patient=file.patient, categories=(), withdraws=True)
-        )
+        await self._storing.withdraw_misfiled(file, moved.record, entry.patient)
 
     async def _pass_on(self, file: PatientFile, mixup: Mixup, version: bytes) -> bool:
         """Give the other record what it lacks of a version: its content if that is newer, its filing, and its names."""

@@ -63,6 +63,7 @@ from node.fhir.unsearched import ALL_KINDS, unsearched_kinds
 from node.member.context import MemberContext
 from node.member.peer_service import PeerService
 from node.member.threads import in_thread
+from node.records.clearance import DENIED, MISFILED, SILENT, Clearance
 from node.records.held_records import HeldRecords, read_details
 from node.vault.errors import VaultError, VaultUnreachableError
 from node.views.access import Treatment
@@ -171,10 +172,11 @@ class _Line:
 class Catalogue:
     """Selects and sorts a patient's records for a practitioner, here and at the other custodians."""
 
-    def __init__(self, context: MemberContext, held: HeldRecords) -> None:
+    def __init__(self, context: MemberContext, held: HeldRecords, clearance: Clearance) -> None:
         """Search the records in ``held``."""
         self._context = context
         self._held = held
+        self._clearance = clearance
         self._lines: dict[bytes, list[_Line]] = {}
         self._listing = Lock()
 
@@ -295,10 +297,28 @@ class Catalogue:
     def _own(self, request: SearchRequest, timing: Timing) -> list[Match] | None:
         """Return this member's first records; None if it cannot open them now. This blocks on the vault."""
         try:
-            return list(islice(self._in_order(request, timing), request.limit))
+            found = islice(self._in_order(request, timing), request.limit)
+            return heapq.nsmallest(request.limit, joined(found, self._withheld(request, timing)), _rank)
         except (SealError, VaultUnreachableError) as error:
             log.error("records cannot be sorted for a search: %s", error)
             return None
+
+    def _withheld(self, request: SearchRequest, timing: Timing) -> Iterator[Match]:
+        """Yield the records that may match, and whose refusal the reader must learn of. It tells only their years."""
+        if not self._clearance.is_restricted(request.patient):
+            return
+        state, refusal, known = self._context.state, self._refusals(request), self._held.knowledge().known
+        names = all_names(self._context.member, state)
+        for line in self._lines_of(request.patient):
+            is_wanted = line.custodian in names and (not request.records or line.record in request.records)
+            if not is_wanted or not may_be_filed_so(line.categories, request.kind, request.category):
+                continue
+            years = span_of_days(*days_within(load_kinds(state, line.record, self._entry(line.record))))
+            position = timing.earliest_position(line.added_ms, years)
+            # With a type, a refused read makes the result incomplete, also at a gateway of 0.6.0.
+            found = None if position is None else Match(position, line.record, request.kind)
+            if found and _is_after(found, request) and refusal(line.record, known) not in ("", *SILENT):
+                yield found
 
     def _in_order(self, request: SearchRequest, timing: Timing) -> Iterator[Match]:
         """Yield this member's records in order. Open each only when its years, and then its days, let it be next."""
@@ -338,13 +358,13 @@ class Catalogue:
 
     def _by_ledger(self, member: str, request: SearchRequest, timing: Timing) -> list[Match]:
         """Return the records of a member that may match, by what the ledger knows."""
-        is_offered, known = self._offer(request), self._held.knowledge().known
+        refusal, known = self._refusals(request), self._held.knowledge().known
         found = (
             Match(position, line.record, None) for position, _, line in sorted(self._unopened(member, request, timing))
         )
         if timing.sorted_by != ADDED:
-            return [each for each in found if is_offered(each.record, known)]
-        later = (each for each in found if _is_after(each, request) and is_offered(each.record, known))
+            return [each for each in found if refusal(each.record, known) not in SILENT]
+        later = (each for each in found if _is_after(each, request) and refusal(each.record, known) not in SILENT)
         return list(islice(later, request.limit))
 
     def _unopened(
@@ -367,20 +387,31 @@ class Catalogue:
 
     def _offer(self, request: SearchRequest | RelevanceRequest) -> Callable[[bytes, _Knowledge], bool]:
         """Return a function that tells whether a record is current, and the reader may read it by what is known."""
+        refusal = self._refusals(request)
+        return lambda record, known: not refusal(record, known)
+
+    def _refusals(self, request: SearchRequest | RelevanceRequest) -> Callable[[bytes, _Knowledge], str]:
+        """Return a function that gives the code of the reason why a record is not offered; empty if it is."""
         state, now_ms = self._context.state, self._context.wall_ms()
         reader = PEOPLE.get(state, request.reader)
         if not isinstance(reader, Practitioner) or validity(reader, now_ms // 1000, state):
-            return lambda _record, _known: False
-        treatment = Treatment(state, request.reader, reader, request.patient, now_ms)
+            return lambda _record, _known: DENIED
+        treatment, clear = (
+            Treatment(state, request.reader, reader, request.patient, now_ms),
+            self._clearance.for_request(),
+        )
         has_all_versions = isinstance(request, SearchRequest) and request.kind == DOCUMENT
 
-        def is_offered(record: bytes, known: _Knowledge) -> bool:
+        def refusal(record: bytes, known: _Knowledge) -> str:
             holders = load_holders(state, record, self._entry(record))
             is_current = has_all_versions or load_versions(state, record)[-1] == record
-            is_served = holders.requested_ms is None and bool(serving_members(state, holders))
-            return is_current and is_served and treatment.covers(record, known(record))
+            if not is_current or holders.requested_ms is not None or not serving_members(state, holders):
+                return DENIED
+            code = clear(record, known(record)).for_search(state, request.reader, treatment, now_ms // 1000)
+            # The DocumentReference has only the ledger's facts, and tells programs that the record is withdrawn.
+            return "" if code == MISFILED and has_all_versions else code
 
-        return is_offered
+        return refusal
 
     def _lines_of(self, patient: bytes) -> list[_Line]:
         """Return all records of a patient, the newest first. Only new ones are read from the ledger."""

@@ -8,7 +8,7 @@ from caretrace.protocol.consent import Provision
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.study import Dates
-from node.contracts.access import STUDY_PURPOSE, decide_for_study, read_request, standing_consents
+from node.contracts.access import STUDY_PURPOSE, read_request, standing_consents
 from node.contracts.entries import RECORDS, STUDIES, RecordEntry
 from node.contracts.policy import RecordFacts, Request, decide
 from node.contracts.record_state import is_shut, load_holders, load_versions
@@ -17,6 +17,7 @@ from node.fhir.people import Demographics
 from node.member.context import MemberContext
 from node.member.custodian import WithheldError
 from node.people.patient_names import PatientNames
+from node.records.clearance import Clearance
 from node.records.held_records import HeldRecords, KeptRecord
 from node.research.deidentify import (
     RECORD_BYTES_MAX,
@@ -37,10 +38,13 @@ log = logging.getLogger("caretrace.custody")
 class StudyRecords:
     """The records of one member, as studies need them. All methods block on the disk."""
 
-    def __init__(self, context: MemberContext, held: HeldRecords, names: PatientNames, loinc_map: LoincMap) -> None:
+    def __init__(
+        self, context: MemberContext, held: HeldRecords, clearance: Clearance, names: PatientNames, loinc_map: LoincMap
+    ) -> None:
         """Use one member's custody."""
         self._context = context
         self._held = held
+        self._clearance = clearance
         self._names = names
         self.loinc_map = loinc_map
 
@@ -89,7 +93,8 @@ class StudyRecords:
         if load_versions(state, record)[-1] != record or is_shut(load_holders(state, record, entry), is_own=False):
             return False
         known = kept.known if kept else self._held.known(record)
-        return not decide_for_study(state, entry.patient, self._request(state, study_id, record, entry), None, known)[0]
+        clearance = self._clearance.for_request()(record, known)
+        return not clearance.for_study(state, self._request(state, study_id, record, entry))
 
     def may_be_private(
         self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry, source: Resource
@@ -97,7 +102,9 @@ class StudyRecords:
         """Tell whether a record's codes cannot be judged, and its patient would exclude it if it had some label."""
         if not may_hide_a_topic(source):
             return False
-        asked = self._request(state, study_id, record, entry)
+        asked, clearance = self._request(state, study_id, record, entry), self._clearance.for_request()(record, None)
+        if any(clearance.other_files) and clearance.as_sensitive().for_study(state, asked):
+            return True
         exclusions = [each for each in standing_consents(state, entry.patient, asked) if each[1].is_exclusion]
         tags = tuple(tag for _, exclusion in exclusions for tag in _tags_in(exclusion.provision))
         suspected = RecordFacts(categories=(entry.category,), labels=(), days=asked.days, suspected=tags)

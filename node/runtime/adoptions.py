@@ -31,6 +31,7 @@ from node.member.followers import Follower
 from node.member.threads import in_thread
 from node.people.forgetting import PatientData
 from node.people.key_boxes import KeyBoxStore
+from node.people.other_files import adopt_relations
 from node.people.patient_names import PatientNames, PatientNumbers, SearchNotes
 from node.people.staff import StaffError
 from node.people.unclaimed import adopt_desk_notes
@@ -188,6 +189,8 @@ class _Adoption:
         # What narrows access comes before the data keys, because a record is served as soon as its key is here.
         renamed = partial(parts.patient_names.adopted_number, self._names, self._member)
         await in_thread(adopt_desk_notes, self._keys, parts.data_keys, renamed)
+        await in_thread(adopt_relations, self._keys, parts.data_keys)
+        await parts.closures.adopt(self._keys)
         for patient in patients:
             await in_thread(parts.patient_names.adopt_patient, self._names, self._member, patient)
         for patient in patients:

@@ -448,6 +448,11 @@ class Treatment:
         return bool(self._purposes or self._emergencies)
 
     @property
+    def is_emergency(self) -> bool:
+        """Whether the practitioner has an open emergency about this patient."""
+        return bool(self._emergencies)
+
+    @property
     def is_by_name(self) -> bool:
         """Whether a consent in force names the practitioner, or a care team that they belong to."""
         return any(map(self._is_named_in, self._grants))

@@ -51,6 +51,17 @@ def test_consent_given_from_afar_lets_a_physician_afar_read_a_record_and_the_pat
     assert (of_another["code"], of_operators["code"]) == ("http.not_yours", "http.operator_only")
 
 
+def test_a_read_that_is_refused_from_afar_is_a_line(network: RunningNetwork) -> None:
+    network.ask("key", "new", "lena", "--no-passphrase")
+    network.ask("patient", "register", "--as", "lena", "--node", "north")
+    reading = ("record", "get", network.add_record("lena"), "--purpose", "TREAT", "--out", str(network.folder / "out"))
+
+    refused = network.refusal(*reading, *away(network, "ben", "south"), exit_code=4)
+
+    line = network.ask("audit", "patient", "lena", "--node", "north")["entries"][-1]
+    assert (refused["code"], line["action"], line["outcome"]) == ("consent.denied", "read", "refused")
+
+
 def test_keys_that_are_replaced_from_afar_go_on_asking(network: RunningNetwork) -> None:
     ben = away(network, "ben", "south")
 

@@ -20,6 +20,7 @@ from caretrace.protocol.members import Evidence, SignedVote
 from caretrace.protocol.people import EnrolPractitioner, RegisterPatient
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import Transaction, derived_id
+from node.access_log.notices import FileNotices
 from node.access_log.seals import NamePolicy, OwnLog, PatientLogs, Sealer
 from node.api.services import Commits
 from node.config import Config, Home, MailSettings
@@ -34,11 +35,16 @@ from node.member.peer_service import Handler, handlers_of
 from node.metrics import Metrics
 from node.people.forgetting import Forgetting, PatientData
 from node.people.key_boxes import KeyBoxes, KeyBoxStore
+from node.people.links import LinkNotices
+from node.people.namesakes import Namesakes
+from node.people.other_files import OtherFiles
 from node.people.patient_names import LinkedFiles, PatientNames, PatientNumbers, PatientSearch, SearchNotes
 from node.people.staff import Staff
 from node.people.unclaimed import Registrar
 from node.records.access import Gatekeeper, Reader
 from node.records.classification import MisfiledRecords
+from node.records.clearance import Clearance
+from node.records.closures import Closures
 from node.records.copies import Copies
 from node.records.deposits import Deposits
 from node.records.filing import FilingParts, PatientTurns
@@ -235,8 +241,10 @@ class MemberNode:
         self.own_log = OwnLog(folder / "own_log", self.custodian, self.store)
         chain.logs.append(self.own_log)
         self.sealer = Sealer(self.context, self.own_log)
+        self.staff = Staff(context, Folder(folder / "staff"))
+        self._make_clearance()
         self.gatekeeper = Gatekeeper(
-            self.context, self.vault, self.data_keys, chain.foreseen, self.checked, self.own_log.note_repeats
+            context, self.vault, self.data_keys, self.clearance, chain.foreseen, self.checked, self.own_log.note_repeats
         )
         self.held = HeldRecords(self.custodian, kept, self.vault, self.data_keys)
         self.inspection = Inspection(self.held, kept, self.vault)
@@ -247,30 +255,43 @@ class MemberNode:
         chain.followers.append(self.wholes)
         self.copies = Copies(self.context, self.gatekeeper, self.vault, self.data_keys, self.wholes)
         self.known = KnownRecords(name, kept, self.data_keys, self.held, self.deposits)
-        self.patient_numbers = PatientNumbers(self.data_keys)
-        names = PatientNames(self.data_keys, self.patient_numbers)
-        notes = SearchNotes(folder / "logins", self.custodian)
-        self.registrar = Registrar(context, self.data_keys, self.patient_numbers, names, is_on=False)
-        self.guardian_limits = GuardianLimits(context, self.held, self.data_keys, names, topics_age=14)
-        self.gatekeeper.checks += [self.registrar.check_read, self.guardian_limits.check_read]
-        self.patient_search = PatientSearch(self.context, names, notes, treats, self.registrar)
+        names, notes = self._make_names()
         self.misfiled = MisfiledRecords(self.custodian, kept, self.held, self.data_keys, clock)
         self.reader = Reader(self.context, self.gatekeeper)
         self.listings = Listings(self.context)
         self.linked = LinkedFiles(context)
         self.gaps, self.turns = Gaps(context, self.data_keys), PatientTurns()
         self.matching = Matching(self.context, chain.genesis.parameters)
-        for_studies = (StudyRecords(context, self.held, names, LoincMap(None)), self.matching, self.data_keys)
+        records = StudyRecords(context, self.held, self.clearance, names, LoincMap(None))
+        for_studies = (records, self.matching, self.data_keys)
         self.study_data = StudyData(context, self.gatekeeper, self.reader, *for_studies, chain.foreseen)
-        self.catalogue = Catalogue(self.context, self.held)
+        self.catalogue = Catalogue(self.context, self.held, self.clearance)
         self.patient_logs = PatientLogs(self.context, self.own_log, NamePolicy(), self.patient_numbers)
-        self.staff = Staff(context, Folder(folder / "staff"))
         self.key_boxes = KeyBoxes(self.context, KeyBoxStore(folder / "key_boxes.db", self.store))
         data = PatientData(self.data_keys, names, notes, self._forget_mail, self.own_log.forget)
         self.forgetting = Forgetting(context, TombstoneFile(folder), data, is_restored=(folder / "restored").exists())
         self.tombstones = self.forgetting.exchange
         self.deposits.registrations.on_new_ids = partial(copy_to_new_ids, self.known, self.wholes)
         chain.followers.append(self.deposits.registrations)
+
+    def _make_names(self) -> tuple[PatientNames, SearchNotes]:
+        context, folder = self.context, self.folder
+        self.patient_numbers = PatientNumbers(self.data_keys)
+        names = PatientNames(self.data_keys, self.patient_numbers)
+        notes = SearchNotes(folder / "logins", self.custodian)
+        self.registrar = Registrar(context, self.data_keys, self.patient_numbers, names, is_on=False)
+        self.guardian_limits = GuardianLimits(context, self.held, self.data_keys, names, topics_age=14)
+        self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
+        self.patient_search = PatientSearch(self.context, names, notes, treats, self.registrar)
+        self.namesakes = Namesakes(context, self.clearance.other_files, self.patient_search, self.notices.of_namesake)
+        return names, notes
+
+    def _make_clearance(self) -> None:
+        self.notices, files = FileNotices(self.context, self.own_log, self.staff), OtherFiles(self.data_keys)
+        self.closures = Closures(self.context, self.data_keys, self.notices.of_misfiled_reads)
+        self.link_notices = LinkNotices(self.context, self.data_keys, files)
+        self._chain.followers.append(self.link_notices)
+        self.clearance = Clearance(self.context, self.data_keys, self.closures, files)
 
     @cached_property
     def mailer(self) -> Mailer:
@@ -283,7 +304,10 @@ class MemberNode:
         return self.new_source(Config(name=self.name, listen=()))
 
     def new_source(self, config: Config, **more: Callable[[float], object]) -> Source:
-        own = {name: getattr(self, name) for name in ("deposits", "known", "held", "misfiled", "wholes", "turns")}
+        own = {
+            name: getattr(self, name)
+            for name in ("deposits", "known", "held", "misfiled", "closures", "wholes", "turns")
+        }
         chain, people = self._chain, (self.patient_search, self.registrar)
         shared = {"ledger": chain.kept, "commits": chain.commits, "wall_ms": chain.wall_ms}
         filing = FilingParts(**own, **shared, patient_numbers=self.patient_numbers)

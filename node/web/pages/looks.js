@@ -177,6 +177,7 @@ export function staffMember(names, { member, actor, actor_name: name, actor_role
 export function deedOf({ origin, action, what, purpose, outcome, source, mistaken }) {
   if (mistaken || action === 'mark-mistaken') return words('deed.mistaken', { reason: mistaken?.reason ?? what });
   if (origin === 'repeat') return words('deed.again');
+  if (['read-misfiled', 'other-file'].includes(action) && source?.endsWith('caretrace-offices')) return words(`deed.${action}`);
   const deed = what === 'list of patients' ? [words('deed.list')] : [words(hasWords(`deed.${action}`) ? `deed.${action}` : 'deed.other'), inWords(what, source)];
   return [...deed, purpose, outcome !== 'ok' && words('deed.failed')].filter(Boolean).join(', ');
 }

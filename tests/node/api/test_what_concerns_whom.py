@@ -370,7 +370,8 @@ async def test_a_patient_gets_her_whole_trail_and_its_proof_at_an_unconcerned_ho
 async def test_an_observer_without_practitioners_is_an_auditor_and_has_no_limit(network: Network) -> None:
     network.decide(card("harbour"))
     harbour = replace(network.nodes["west"].custodian, member="harbour")
-    services = services_of(network.nodes["west"], network.chain, custodian=harbour)
+    context = replace(network.nodes["west"].context, custodian=harbour)
+    services = services_of(network.nodes["west"], network.chain, context=context)
     async with operating(services, network.folder / "node.sock") as client:
         as_auditor = await client.get("/v1/consents", params={"patient": did(PIA)}, headers=MEMBER)
         network.chain.enrol(Actor("hal"), "harbour")

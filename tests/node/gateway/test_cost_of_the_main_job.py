@@ -184,7 +184,7 @@ async def test_a_file_whose_patient_has_objected_is_not_served_early(owed, north
     async def refuse(*_: object) -> None:
         raise WithheldError("registration.objected", "the patient has objected")
 
-    nodes["north"].gatekeeper.checks.append(refuse)
+    nodes["north"].clearance.permit_checks.append(refuse)
     refused = await get(record)
 
     assert code_of(refused.json()) == "registration.objected"

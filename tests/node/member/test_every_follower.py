@@ -11,7 +11,8 @@ from contextlib import ExitStack
 import pytest
 
 import node.runtime.process  # noqa: F401 - loads all followers
-from caretrace.protocol.people import ChooseMember
+from caretrace.keys.encryption import Same, make_link
+from caretrace.protocol.people import ChooseMember, LinkIdentity
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.transaction import decode_transaction
@@ -23,6 +24,7 @@ from node.logins.people import OwedConfirmations
 from node.member.followers import CommittedBlock, Follower
 from node.member.patient_follower import PatientFollower
 from node.people.key_boxes import KeyBoxStore
+from node.people.patient_names import Cause
 from node.records.deposits import About
 from node.records.held_records import load_links
 from node.records.labels import LANDING_S
@@ -42,7 +44,7 @@ from tests.support.cohorts import rule
 from tests.support.hospitals import BEN, PIA, Hospitals, content_of, copied, erasures_of
 from tests.support.json_views import as_json
 from tests.support.live_node import LiveChain, MemberNode
-from tests.support.small_ledger import service
+from tests.support.small_ledger import Actor, service
 from tests.support.source_tree import python_files
 from tests.support.story import DAY_S
 from tests.support.supply import GTIN, LOT
@@ -52,6 +54,8 @@ CASES = {}
 OWN_TESTS = {
     # This one owes no work that a node could miss.
     "last_hour": "test_the_node_looks_each_second_and_first_after_the_other_tasks_have_started",
+    # This one needs an emergency's search.
+    "namesakes": "test_sensitive_records_stay_closed_until_every_hospital_has_answered_once",
     # These need an EHR.
     "source_files": "test_a_node_that_was_stopped_copies_the_files_of_the_consents_that_it_has_missed",
     "source_first": "test_an_emergency_gets_allergies_while_other_files_hang",
@@ -187,6 +191,25 @@ async def record_links(world, trial):
     await trial.begin(world.east, lambda node: [node.wholes])
     await world.north.wholes.link(PIA.key, {await deposit(world, "laboratory"): [world.record]})
     return lambda: len(load_links(trial.node.data_keys, PIA.key).all)
+
+
+@case(hospitals)
+async def closures(world, trial):
+    world.north.peers.nodes, world.east.peers.nodes = {}, {}
+    await trial.begin(world.east, lambda node: [node.closures])
+    await world.north.closures.freeze(PIA.key, Cause(0, "Carla", "doubt"))
+    trial.node.peers.nodes["north"] = world.north
+    return lambda: len(trial.node.closures.freezes(PIA.key))
+
+
+@case(hospitals)
+async def link_notices(world, trial):
+    other = Actor("pia at east")
+    world.chain.register(other, "east")
+    await trial.begin(world.north, lambda node: [node.link_notices])
+    same, readers = Same(world.chain.genesis.chain_id, PIA.key, other.key), [world.north.custodian.encryption_key]
+    world.chain.do("identity.link", LinkIdentity(make_link(same, other.seed, other.key, readers)), [PIA])
+    return lambda: len(trial.node.clearance.other_files.relations(other.key).links)
 
 
 @case(hospitals)

@@ -19,8 +19,10 @@ const SENTENCES = {
   'list-records': 'listed', 'hold-record': 'copied', 'refused-often': 'often', 'declare-treatment': 'treats', 'end-treatment': 'treated',
   'export-for-study': 'exported',
 };
+/** @type {Record<string, string>} The sentences for what a hospital says about other files. */
+const NOTICES = { 'read-misfiled': 'misfiled', 'other-file': 'otherFile' };
 /** What counts as a look at a patient's data, from the most to the least that it shows. */
-const LOOKS = ['read', 'copied', 'exported', 'ehr', 'opened', 'listed', 'office'];
+const LOOKS = ['read', 'misfiled', 'copied', 'exported', 'ehr', 'opened', 'listed', 'office'];
 
 /** @type {(a: Line, b: Line) => number} */
 export const newestFirst = (a, b) => Number(a.time < b.time) - Number(a.time > b.time);
@@ -45,7 +47,7 @@ export function cameOf(line, patient) {
   if (origin === 'repeat' || line.same) return 'read';
   if (line.mistaken) return 'mistaken';
   const fold = foldOf(/** @type {any} */ (line));
-  if (line.source?.endsWith('caretrace-offices') && !fold) return 'office';
+  if (line.source?.endsWith('caretrace-offices') && !fold) return NOTICES[action] ?? 'office';
   if (origin === 'ehr') return line.outcome !== 'ok' ? 'ehrFailed' : fold === 'lists' ? 'inList' : 'ehr';
   // The emergencies of this key have cards of their own.
   if (action === 'emergency') return state === 'denied' ? 'noEmergency' : line.patient === patient ? null : 'opened';

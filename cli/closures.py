@@ -1,0 +1,88 @@
+"""Commands for files that the wrong person may have: freezes, and files of namesakes."""
+
+import click
+import msgspec
+
+from caretrace.answers.patient_names import Freezes, OtherFileList
+from caretrace.client.errors import usage_error
+from caretrace.client.lookup import find_did
+from caretrace.client.session import Session
+from cli.command import Answer, Verb
+from cli.layout import printable, table
+from cli.options import reading, user_name
+from cli.unclaimed import find_file
+
+_FILES = "/v1/patient-files"
+_patient = click.argument("patient", metavar="NUMBER|DID")
+_reason = click.option("--reason", required=True, help="Why. The hospital's node keeps it.")
+
+
+@click.command("freeze", cls=Verb, example="caretrace patient freeze 4712 --reason 'claim in doubt' --node north")
+@_patient
+@_reason
+@reading
+def freeze(session: Session, patient: str, reason: str) -> Answer:
+    """Close a patient's file at once: nobody reads its records, not its owner, and not in an emergency.
+
+    Use it if the wrong person may have the file. Clinicians are told that records are missing. A freeze by the
+    patient's own hospital also closes the records of other hospitals. The file's owner can still see its list of
+    records and its trail, and sign calls.
+    """
+    return _change(session, patient, reason, is_frozen=True)
+
+
+@click.command("unfreeze", cls=Verb, example="caretrace patient unfreeze 4712 --reason 'identity checked' --node north")
+@_patient
+@_reason
+@reading
+def unfreeze(session: Session, patient: str, reason: str) -> Answer:
+    """End this hospital's freeze of a file. Records that belong to another patient stay closed."""
+    return _change(session, patient, reason, is_frozen=False)
+
+
+def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> Answer:
+    wish = {"patient": find_file(session, patient).patient, "reason": reason, "frozen": is_frozen, "by": user_name()}
+    return _freezes(session.node.post(f"{_FILES}/freezes", wish, Freezes), "the file is not frozen")
+
+
+@click.command("freezes", cls=Verb, example="caretrace patient freezes --node north")
+@reading
+def freezes(session: Session) -> Answer:
+    """List the frozen files, and the members that have not heard of a freeze yet."""
+    return _freezes(session.node.get(f"{_FILES}/freezes", Freezes), "no file is frozen")
+
+
+def _freezes(found: Freezes, if_none: str) -> Answer:
+    rows = [
+        [e.patient, e.time, e.member, printable(e.by or "-"), printable(e.reason or "-"), " ".join(e.not_told) or "-"]
+        for e in found.freezes
+    ]
+    heads = ["FILE", "FROZEN", "AT", "BY", "REASON", "NOT TOLD YET"]
+    return Answer(msgspec.to_builtins(found), table(heads, rows, if_none))
+
+
+@click.command("other-files", cls=Verb, example="caretrace patient other-files 4712 --node south")
+@_patient
+@click.option("--separate", metavar="DID", help="Note that this file is another person's. Nobody can undo it.")
+@click.option("--reason", help="How you know that. The hospital's node keeps it.")
+@reading
+def other_files(session: Session, patient: str, separate: str | None, reason: str | None) -> Answer:
+    """List the files that fitted the same emergency's search as a file without a key. Their exclusions apply to it.
+
+    Separate two files only after the other hospital has confirmed that they belong to different people.
+    """
+    if (separate is None) is not (reason is None):
+        raise usage_error("--separate and --reason require each other", "--separate DID --reason TEXT")
+    did = find_file(session, patient).patient
+    if separate is None:
+        found = session.node.get(f"{_FILES}/other-files", OtherFileList, patient=did)
+    else:
+        wish = {"patient": did, "other": find_did(session, separate), "reason": reason, "by": user_name()}
+        found = session.node.post(f"{_FILES}/separations", wish, OtherFileList)
+    rows = [
+        [each.patient, each.member, "no" if each.separated_by is None else f"yes, by {printable(each.separated_by)}"]
+        for each in found.files
+    ]
+    note = f"sensitive records stay closed until these hospitals answer: {', '.join(found.unanswered)}"
+    text = table(["FILE", "HOSPITAL", "SEPARATED"], rows, "no other file is known")
+    return Answer(msgspec.to_builtins(found), text, note if found.unanswered else "")

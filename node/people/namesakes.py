@@ -1,0 +1,175 @@
+"""Asks the other hospitals whether a file without a key, which an emergency has found, may be one of their patients'.
+
+Only the name and the birth date that the clinician has typed travel. The search has sent them to these hospitals too.
+"""
+
+import logging
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from typing import Annotated
+
+import msgspec
+from msgspec.structs import replace
+
+from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
+from node.contracts.entries import PEOPLE, Patient
+from node.contracts.signers import DELEGATES, is_unclaimed
+from node.member.context import MemberContext
+from node.member.custodian import PeerUnreachableError
+from node.member.followers import Follower, unfinished_of
+from node.member.peer_service import PeerService
+from node.member.threads import in_thread
+from node.network.peers import NO_SUCH_SERVICE
+from node.people.other_files import FileRelations, OpenSearch, OtherFiles
+from node.people.patient_names import FOUND_MAX, REQUEST_TIMEOUT_S, Match, PatientSearch, Query, Text, is_clinician
+from node.vault.errors import VaultError
+
+log = logging.getLogger("caretrace.custody")
+
+
+class NamesakeRequest(Value, frozen=True):
+    """Repeats a practitioner's search, which has found a file without a key at the asking hospital."""
+
+    practitioner: Bytes32
+    height: Uint
+    name: Text
+    birth_date: Text
+
+
+class NamesakeAnswer(Value, frozen=True):
+    """The files that fit and can have exclusions. They are on the ledger at ``height``."""
+
+    files: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
+    height: Uint
+
+
+NAMESAKES_SERVICE: PeerService[NamesakeRequest, NamesakeAnswer | None] = PeerService(
+    "custody.namesakes",
+    Form(NamesakeRequest, 4096),
+    Form(NamesakeAnswer | None, 1024),
+    3 * REQUEST_TIMEOUT_S,
+    lambda _: None,
+)
+
+
+class Namesakes(Follower[bytes]):
+    """Compares the files without a key that emergencies have found, and answers other hospitals about theirs."""
+
+    name = "namesakes"
+
+    def __init__(
+        self, context: MemberContext, files: OtherFiles, search: PatientSearch, tell: Callable[[bytes, str], None]
+    ) -> None:
+        """``tell`` writes into a patient's list that a member has a file that may be theirs. It blocks."""
+        super().__init__(context)
+        self._files = files
+        self._search = search
+        self._tell = tell
+        search.on_emergency = self.on_emergency
+
+    async def on_emergency(self, query: Query, practitioner: bytes, found: Sequence[Match]) -> None:
+        """Store that the files without a key among these must be compared, before the clinician learns of them."""
+        keyless = {each.did for each in found if each.did and is_unclaimed(self._context.state, each.did)}
+        if not (keyless and query.name and query.birth_date):
+            return
+        typed, members = Query("", query.name, query.birth_date), {self._context.member, *self._search.hospitals()}
+        search = OpenSearch(typed, practitioner, frozenset(members))
+
+        def note() -> list[bytes]:
+            # A clinician's own hospital also shows patients who fit only by their family name.
+            fitting = [each.did for each in self._search.fitting(typed) if each.did and each.did in keyless]
+            for did in fitting:
+                self._files.change(did, partial(replace, search=search))
+            return fitting
+
+        self.want(*await in_thread(note))
+
+    async def keys_due(self) -> list[bytes]:
+        """Return the files that a hospital has not compared yet."""
+        return await in_thread(lambda: [did for did, each in self._files.all() if each.search], reads_only=True)
+
+    def on_connected(self, _member: str) -> None:
+        """Ask a hospital at once when it is back."""
+        self.want(*self.pending)
+
+    async def work(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Ask the hospitals about these files. Return those for which one has not answered."""
+        silent = set[str]()
+        return [patient for patient in reversed(keys) if not await self._compare(patient, silent)]
+
+    async def _compare(self, patient: bytes, silent: set[str]) -> bool:
+        """Ask about one file, except the hospitals that were ``silent`` in this round. Return whether all answered."""
+        search = (await in_thread(self._files.relations, patient, reads_only=True)).search
+        if search is None:
+            return True
+        known = await in_thread(self._search.names.by_did, patient, reads_only=True)
+        # The name of a patient who was forgotten must not stay here, or travel.
+        members = {self._context.member, *self._search.hospitals()} if known and known.person.name else set()
+        request = NamesakeRequest(
+            search.practitioner, self._context.ledger.head.height, search.query.name, search.query.birth_date
+        )
+
+        async def ask(member: str) -> bool:
+            files = None if member in silent else await self._ask(member, request)
+            if files is not None:
+                await in_thread(self._files.change, patient, partial(_with_answer, member, {*files} - {patient}))
+            return files is not None
+
+        left = frozenset(await unfinished_of(search.members & members, ask))
+        silent |= left
+
+        def settled(now: FileRelations) -> FileRelations:
+            return replace(now, search=replace(search, members=left) if left else None) if now.search == search else now
+
+        await in_thread(self._files.change, patient, settled)
+        return not left
+
+    async def _ask(self, member: str, request: NamesakeRequest) -> Sequence[bytes] | None:
+        """Return the files that fit at a hospital; None if it does not say."""
+        context = self._context
+        try:
+            if member == context.member:
+                answer = await self._answer(member, request)
+            else:
+                answer = await NAMESAKES_SERVICE.request(context.peers, member, request)
+        except (PeerUnreachableError, DecodeError) as error:
+            log.debug("%s has not compared a file without a key: %s", member, error)
+            # Release 0.6.0 cannot compare. It must not keep all sensitive records of such files closed.
+            return () if str(error) == NO_SUCH_SERVICE else None
+        if answer is None or not await context.catch_up(answer.height):
+            return None
+        return [did for did in answer.files if isinstance(PEOPLE.get(context.state, did), Patient)]
+
+    @NAMESAKES_SERVICE.handler
+    async def on_request(self, peer: str, request: NamesakeRequest) -> NamesakeAnswer | None:
+        """Answer another hospital. Answer None if this node cannot tell now."""
+        if PEOPLE.get(self._context.state, request.practitioner) is None:
+            await self._context.catch_up(request.height)
+        is_fit = is_clinician(PEOPLE.get(self._context.state, request.practitioner))
+        return await self._answer(peer, request) if is_fit and peer in self._search.hospitals() else None
+
+    async def _answer(self, peer: str, request: NamesakeRequest) -> NamesakeAnswer | None:
+        state, query = self._context.state, Query("", request.name, request.birth_date)
+        try:
+            fitting = await in_thread(self._search.fitting, query, reads_only=True)
+            found = [e for e in fitting if e.did and (not is_unclaimed(state, e.did) or DELEGATES.get(state, e.did))]
+            if found and peer != self._context.member:
+                # Attack: a hospital looks up DIDs by name in this way, and the privacy officer does not see it.
+                await self._search.note_for(peer, request.practitioner, query, found)
+            await in_thread(self._tell_once, [each.did for each in found if each.did], peer)
+        except VaultError as error:
+            log.error("a question of %s about a file without a key cannot be answered: %s", peer, error)
+            return None
+        return NamesakeAnswer(tuple(each.did for each in found if each.did), self._context.ledger.head.height)
+
+    def _tell_once(self, patients: Iterable[bytes], member: str) -> None:
+        for did in patients:
+            is_keyless = is_unclaimed(self._context.state, did)
+            if not is_keyless and member not in self._files.relations(did).told_of:
+                self._tell(did, member)
+                self._files.change(did, lambda known: replace(known, told_of=known.told_of | {member}))
+
+
+def _with_answer(member: str, files: set[bytes], known: FileRelations) -> FileRelations:
+    namesakes = tuple(dict.fromkeys((*known.namesakes, *sorted(files))))
+    return replace(known, namesakes=namesakes, compared_by=known.compared_by | {member})

@@ -1,0 +1,148 @@
+"""Stores which other files are, or may be, the same person's, so that their exclusions apply here (docs/adr/0079).
+
+``node.people.namesakes`` learns of files that may be the same person's, and ``node.people.links`` of those that are.
+"""
+
+from collections.abc import Callable, Iterator
+from threading import Lock
+from typing import Annotated, NamedTuple
+
+import msgspec
+
+from caretrace.protocol.codec import Bytes32, Value
+from caretrace.protocol.declaring import StateReader
+from node.contracts.people import LINKS
+from node.people.patient_names import Cause, Query
+from node.vault.data_keys import DataKeys
+
+
+class ProvenLink(Value, frozen=True):
+    """A patient's link with its opened content: the other DID, its key, and that key's signature."""
+
+    patient: Bytes32
+    link: Bytes32
+    said: Annotated[bytes, msgspec.Meta(min_length=128, max_length=128)]
+
+    @property
+    def files(self) -> tuple[bytes, bytes]:
+        """Both DIDs."""
+        return self.patient, self.said[:32]
+
+    def is_active(self, state: StateReader) -> bool:
+        """Tell whether the patient has not ended it."""
+        return any(each.link == self.link for each in LINKS.get(state, self.patient))
+
+
+class OpenSearch(msgspec.Struct, frozen=True):
+    """An emergency's search that has found a file without a key, and the hospitals that must still compare it."""
+
+    query: Query
+    practitioner: bytes
+    members: frozenset[str]
+
+
+class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What a hospital knows about the other files of a file's person.
+
+    Attributes:
+        namesakes: files that fitted the same search.
+        separated: those of them that are another person's, with who has said so.
+        compared_by: the hospitals that have answered for a search.
+        told_of: the hospitals whose file without a key this patient's list names already.
+    """
+
+    links: tuple[ProvenLink, ...] = ()
+    namesakes: tuple[bytes, ...] = ()
+    separated: tuple[tuple[bytes, Cause], ...] = ()
+    search: OpenSearch | None = None
+    compared_by: frozenset[str] = frozenset()
+    told_of: frozenset[str] = frozenset()
+
+    @property
+    def possible_files(self) -> list[bytes]:
+        """The files that may be the same person's."""
+        separated = {did for did, _ in self.separated}
+        return [did for did in self.namesakes if did not in separated]
+
+    @property
+    def unanswered(self) -> frozenset[str]:
+        """The hospitals that have never said whether they have a file that fits."""
+        return self.search.members - self.compared_by if self.search else frozenset()
+
+
+class PersonsFiles(NamedTuple):
+    """A person's other files: ``linked`` by the person, or ``possible``; and the hospitals that may know of more."""
+
+    linked: tuple[bytes, ...] = ()
+    possible: tuple[bytes, ...] = ()
+    unanswered: frozenset[str] = frozenset()
+
+
+_NONE = FileRelations()
+
+
+class OtherFiles:
+    """The relations between files that one hospital knows. All methods block on the disk."""
+
+    def __init__(self, data_keys: DataKeys) -> None:
+        """Store them with the data keys, so that every backup has them."""
+        self._rows = data_keys.rows("otherfiles")
+        self._changing = Lock()
+
+    def relations(self, patient: bytes) -> FileRelations:
+        """Return what is stored about one file."""
+        row = self._rows.get(patient)
+        return msgspec.msgpack.decode(row, type=FileRelations) if row else _NONE
+
+    def all(self) -> Iterator[tuple[bytes, FileRelations]]:
+        """Yield every file about which something is stored."""
+        return ((did, msgspec.msgpack.decode(row, type=FileRelations)) for did, row in self._rows.items())
+
+    def change(self, patient: bytes, changed: Callable[[FileRelations], FileRelations]) -> None:
+        """Replace what is stored about a file by the result of a function."""
+        with self._changing:
+            before = self.relations(patient)
+            if (after := changed(before)) != before:
+                self._rows.put(patient, msgspec.msgpack.encode(after))
+
+    def add_link(self, link: ProvenLink) -> None:
+        """Store a link under both of its files."""
+
+        def added(known: FileRelations) -> FileRelations:
+            return msgspec.structs.replace(known, links=tuple(dict.fromkeys((*known.links, link))))
+
+        for did in link.files:
+            self.change(did, added)
+
+    def linked(self, state: StateReader, patient: bytes) -> tuple[list[bytes], list[ProvenLink]]:
+        """Return a file and then all that active links join with it, directly or not; and these links."""
+        files, links = [patient], dict[ProvenLink, None]()
+        for did in files:
+            for link in (each for each in self.relations(did).links if each.is_active(state)):
+                links[link] = None
+                files += [each for each in link.files if each not in files]
+        return files, [*links]
+
+    def of(self, state: StateReader, patient: bytes) -> PersonsFiles:
+        """Return the other files whose exclusions apply to a file."""
+        own = self.relations(patient)
+        if own is _NONE:
+            return PersonsFiles()
+        linked, _ = self.linked(state, patient)
+        possible = {did for namesake in own.possible_files for did in self.linked(state, namesake)[0]}
+        return PersonsFiles(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered)
+
+
+def adopt_relations(old: DataKeys, own: DataKeys) -> None:
+    """Add what a predecessor knew about the other files of its patients."""
+    files = OtherFiles(own)
+    for patient, theirs in OtherFiles(old).all():
+
+        def joined(known: FileRelations, theirs: FileRelations = theirs) -> FileRelations:
+            more = {
+                name: tuple(dict.fromkeys((*getattr(known, name), *getattr(theirs, name))))
+                for name in ("links", "namesakes", "separated")
+            }
+            return msgspec.structs.replace(known, search=known.search or theirs.search, **more)
+
+        files.change(patient, joined)

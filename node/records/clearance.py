@@ -1,0 +1,262 @@
+"""Decides whether a record's content may leave this member: to a reader, in a search, as a copy, or for a study.
+
+The ledger has decided before, by what every member knows. The holder knows more, and can only be stricter. It asks in
+this order:
+
+1. Is the record closed for everybody? It is another patient's, or its file is frozen or objected to.
+2. Do the patient's rules permit it, with all its categories, days, labels, wholes and parts?
+3. Do the exclusions in the same person's other files permit it (docs/adr/0079)?
+"""
+
+import dataclasses
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from functools import cache, partial
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from caretrace.protocol.codes import EMERGENCY_PURPOSE, HIDDEN_MARK, marks_in
+from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.treatment import BY_CLAIM
+from node.contracts.access import (
+    about_record,
+    decide_for_delegate,
+    decide_for_study,
+    is_shut_by_holder,
+    read_request,
+    standing_consents,
+)
+from node.contracts.entries import PEOPLE, RECORDS, AccessEntry, Practitioner, RecordEntry, acts_for, are_one
+from node.contracts.policy import RecordFacts, Request, decide
+from node.contracts.record import may_have_copy
+from node.contracts.record_state import load_known, load_versions
+from node.contracts.signers import is_unclaimed
+from node.fhir.facts import NOT_STRICT
+from node.member.context import MemberContext
+from node.people.other_files import OtherFiles, PersonsFiles
+from node.people.patient_names import PatientNumbers
+from node.people.unclaimed import Objections
+from node.records.closures import Closures, freezes_all
+from node.records.held_records import find_label_key
+from node.records.labels import read_labels, unread_tags
+from node.vault.data_keys import DataKeys
+from node.views.access import Treatment
+
+DENIED = "consent.denied"
+MISFILED = "record.misfiled"
+FROZEN = "file.frozen"
+IN_DOUBT = "record.in_doubt"
+SILENT = frozenset({DENIED, MISFILED})
+"""The refusals that an answer need not mention. After any other, it is incomplete."""
+_COPYING = ("share", "read")
+
+_IsExcluded = Callable[[RecordEntry, RecordFacts], bool]
+"""Tells whether an exclusion would apply to a record with these facts, if it were in the file that its entry names."""
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class RecordClearance:
+    """All that a holder knows about one record. Its methods do no I/O, and return the code of a refusal, or nothing.
+
+    Attributes:
+        closed: the code of the reason why nobody gets it.
+        is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
+    """
+
+    record: bytes
+    entry: RecordEntry
+    known: RecordFacts
+    closed: str
+    other_files: PersonsFiles
+    is_sensitive: bool
+
+    def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
+        """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
+        if self.closed or permit.consent == BY_CLAIM:
+            return self.closed
+        if is_shut_by_holder(state, permit, self.entry, time_ms, self.known):
+            return DENIED
+        if permit.requester == self.entry.patient:
+            return ""
+        if (permit.consent, permit.study, permit.case) == (None, None, None):
+            return self._in_other_files(partial(self._hides_from_delegate, state, permit, time_ms // 1000))
+        about = (permit.requester, permit.purpose, time_ms // 1000, permit.study)
+        return self._in_other_files(partial(self._excludes_reader, state, *about, permit.case is not None))
+
+    def for_search(self, state: StateReader, reader: bytes, treatment: Treatment, time_s: int) -> str:
+        """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
+        if not treatment.covers(self.record, self.known):
+            return DENIED
+        if self.closed or not any(self.other_files):
+            return self.closed
+        ways = [(each, False) for each in treatment.purposes] + [(EMERGENCY_PURPOSE, True)] * treatment.is_emergency
+        codes = {
+            self._in_other_files(partial(self._excludes_reader, state, reader, purpose, time_s, None, is_emergency))
+            for purpose, is_emergency in ways
+        }
+        return "" if "" in codes else IN_DOUBT if IN_DOUBT in codes else DENIED
+
+    def for_copy(self, state: StateReader, member: str, time_s: int) -> str:
+        """Decide whether a member may have a copy. The custodian always gets its own record back."""
+        if acts_for(member, self.entry.custodian, state):
+            return ""
+        if self.closed or not may_have_copy(state, member, self.record, self.entry, time_s, known=self.known):
+            return self.closed or DENIED
+
+        def is_excluded(entry: RecordEntry, known: RecordFacts) -> bool:
+            wishes = (Request.of_member(member, action=each, purpose="TREAT", time_s=time_s) for each in _COPYING)
+            return any(_is_excluded(state, entry, about_record(state, e, self.record, entry), known) for e in wishes)
+
+        return self._in_other_files(is_excluded)
+
+    def for_study(self, state: StateReader, asked: Request) -> str:
+        """Decide about a researcher's request in an export, which has no permit for each record."""
+        if code := self.closed or decide_for_study(state, self.entry.patient, asked, None, self.known)[0]:
+            return code
+        assert asked.practitioner is not None, "a researcher asks"
+        about = (asked.practitioner, asked.purpose, asked.time_s, asked.study)
+        return self._in_other_files(partial(self._excludes_reader, state, *about, False))
+
+    def as_sensitive(self) -> "RecordClearance":
+        """Return the clearance that the record would have with a sensitive label."""
+        return dataclasses.replace(self, is_sensitive=True)
+
+    def _in_other_files(self, is_excluded: _IsExcluded) -> str:
+        """Decide as if the record were in each other file.
+
+        This member cannot read the topics in their rules. So each topic counts for each sensitive record.
+        """
+        files = self.other_files
+        if not any(files):
+            return ""
+
+        def applies(dids: Iterable[bytes], marks: tuple[bytes, ...]) -> bool:
+            known = replace(self.known, labels=(), suspected=(), together=(), marks=marks)
+            return any(is_excluded(replace(self.entry, patient=did, tags=()), known) for did in dids)
+
+        if applies(files.linked, ()):
+            return DENIED
+        if self.is_sensitive:
+            return IN_DOUBT if files.unanswered or applies((*files.linked, *files.possible), (HIDDEN_MARK,)) else ""
+        return IN_DOUBT if applies(files.possible, ()) else ""
+
+    def _excludes_reader(
+        self,
+        state: StateReader,
+        reader: bytes,
+        purpose: str,
+        time_s: int,
+        study: bytes | None,
+        is_emergency: bool,
+        entry: RecordEntry,
+        known: RecordFacts,
+    ) -> bool:
+        person = PEOPLE.get(state, reader)
+        assert isinstance(person, Practitioner), "only practitioners read for others"
+        asked = read_request(state, reader, person, self.record, entry, purpose, time_s, study=study)
+        return _is_excluded(state, entry, asked, known, is_emergency=is_emergency)
+
+    def _hides_from_delegate(
+        self, state: StateReader, permit: AccessEntry, time_s: int, entry: RecordEntry, known: RecordFacts
+    ) -> bool:
+        decision = decide_for_delegate(state, permit.requester, self.record, entry, permit.purpose, time_s, known)
+        return not decision.is_permitted
+
+
+def _is_excluded(
+    state: StateReader, entry: RecordEntry, asked: Request, known: RecordFacts, *, is_emergency: bool = False
+) -> bool:
+    rules = standing_consents(state, entry.patient, asked)
+    exclusions = [(name, rule) for name, rule in rules if rule.is_exclusion and (rule.emergency or not is_emergency)]
+    return any(decide(exclusions, each).reason == "excluded" for each in asked.at_holder(known))
+
+
+class _FileFacts(NamedTuple):
+    """The members that have frozen a file, whether its patient has objected to it, and the person's other files."""
+
+    frozen_by: tuple[str, ...]
+    is_objected: bool
+    other_files: PersonsFiles
+
+
+class Clearance:
+    """Gathers what this member knows for the decision.
+
+    Attributes:
+        permit_checks: refusals that need more than ``RecordClearance`` has, such as a guardian's limits. Each raises
+            ``WithheldError``. The gatekeeper awaits them for each permit.
+    """
+
+    def __init__(self, context: MemberContext, data_keys: DataKeys, closures: Closures, files: OtherFiles) -> None:
+        """Use a node's parts."""
+        self._context = context
+        self._data_keys = data_keys
+        self._numbers, self._objections = PatientNumbers(data_keys), Objections(data_keys)
+        self.closures = closures
+        self.other_files = files
+        self.permit_checks: list[Callable[[AccessEntry, RecordEntry], Awaitable[None]]] = []
+
+    def for_request(self) -> Callable[[bytes, RecordFacts | None], RecordClearance]:
+        """Return a function that blocks on the disk, and takes a record with what ``Knowledge`` knows of it.
+
+        It reads each file's facts once, so use it for one request only.
+        """
+        return partial(self._of_record, cache(self._of_file))
+
+    def is_restricted(self, patient: bytes) -> bool:
+        """Tell whether a file's records may be refused for a reason that an answer must mention. This blocks."""
+        facts = self._of_file(patient)
+        return bool(facts.frozen_by or facts.is_objected or any(facts.other_files))
+
+    def _of_file(self, patient: bytes) -> _FileFacts:
+        state = self._context.state
+        is_objected = is_unclaimed(state, patient) and self._objections.find(self._numbers.numbers_of(patient))
+        frozen_by = tuple(each.signed.closure.member for each in self.closures.freezes(patient))
+        files = self.other_files.of(state, patient)
+        return _FileFacts(frozen_by, bool(is_objected), files)
+
+    def _of_record(
+        self, of_file: Callable[[bytes], _FileFacts], record: bytes, known: RecordFacts | None
+    ) -> RecordClearance:
+        state = self._context.state
+        entry = RECORDS.get(state, record)
+        assert entry is not None, "the caller has found the record"
+        file = of_file(entry.patient)
+        known = known or replace(load_known(state, record, entry), marks=marks_in(entry.tags))
+        return RecordClearance(
+            record=record,
+            entry=entry,
+            known=known,
+            closed=self._why_closed(record, entry, file),
+            other_files=file.other_files,
+            is_sensitive=any(file.other_files) and self._is_sensitive(entry.patient, record, known.together),
+        )
+
+    def _why_closed(self, record: bytes, entry: RecordEntry, file: _FileFacts) -> str:
+        state = self._context.state
+        if self.closures.is_misfiled(record) or self._has_moved(record):
+            return MISFILED
+        # Attack: a member that has added one record to a file closes those of all other hospitals.
+        for member in file.frozen_by:
+            is_holder = any(are_one(member, each, state) for each in (entry.custodian, self._context.member))
+            if is_holder or freezes_all(state, member, entry.patient):
+                return FROZEN
+        return "registration.objected" if file.is_objected else ""
+
+    def _has_moved(self, record: bytes) -> bool:
+        """Tell whether a version has left with a number. Releases before 0.7.0 stored no closure for that."""
+        versions = load_versions(self._context.state, record)
+        move = self._numbers.record_move(versions[0]) if len(versions) > 1 else None
+        if move is None or not move.result or move.version not in versions:
+            return False
+        return record in versions[: versions.index(move.version) + 2]
+
+    def _is_sensitive(self, patient: bytes, record: bytes, together: Sequence[bytes]) -> bool:
+        state = self._context.state
+        entries = (RECORDS.get(state, each) for each in (*load_versions(state, record), *together))
+        if not (tags := {tag for each in entries if each for tag in each.tags}):
+            return False
+        key = find_label_key(self._data_keys, patient)
+        return bool(unread_tags(tags, key)) or any(
+            each.code not in NOT_STRICT for each in read_labels(tags, key).values()
+        )

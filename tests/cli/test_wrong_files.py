@@ -1,0 +1,93 @@
+"""Somebody gets another person's file by a wrong claim. The hospital freezes it, and gives the records back."""
+
+import json
+from collections.abc import Iterator
+from functools import partial
+
+import pytest
+import trio
+
+from caretrace.keys.did import parse_did
+from node.people.patient_names import Query
+from tests.support.operated_nodes import Operated, operated
+
+SYSTEM = "urn:oid:2.999.1"
+
+
+class Desk:
+    def __init__(self, network: Operated) -> None:
+        self.network = network
+
+    def __call__(self, command: str, exit_code: int = 0) -> dict:
+        return self.network.ask(*command.split(), "--node", "north", exit_code=exit_code)
+
+    def new_patient(self, name: str) -> None:
+        self.network.ask("key", "new", name, "--no-passphrase")
+        self(f"patient register --as {name}")
+
+    def wrongly_claimed(self, number: int, by: str) -> str:
+        """Return the record of a file without a key, which the wrong person has claimed and read."""
+        self(f"patient name {SYSTEM}|{number} --given Anna --family Meier --born 1.1.1970")
+        did = self(f"patient register --without-key {SYSTEM}|{number}")["patient"]
+        file, subject = self.network.folder / "diagnosis.json", {"identifier": {"system": SYSTEM, "value": str(number)}}
+        code = {"coding": [{"system": "http://hl7.org/fhir/sid/icd-10", "code": "F32.1"}]}
+        file.write_text(json.dumps({"resourceType": "Condition", "id": f"c{number}", "subject": subject, "code": code}))
+        record = self(f"record add {file} --category condition --patient {did}")["record"]
+        self.network.ask("key", "new", by, "--no-passphrase")
+        self(f"patient claim {number} --as {by} --seen photo-id --checked-by Carla --yes")
+        assert self.read(record, by) == "ok"
+        return record
+
+    def read(self, record: str, who: str) -> str:
+        out = self.network.folder / "read"
+        out.unlink(missing_ok=True)
+        done = self.network.run(*f"record get {record} --as {who} --out {out} --node north --json".split())
+        assert out.exists() is (done.exit_code == 0)
+        return json.loads(done.stdout)["error"]["code"] if done.exit_code else "ok"
+
+
+@pytest.fixture(scope="module")
+def desk(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Desk]:
+    with operated(tmp_path_factory.mktemp("wrong"), version=4) as network:
+        network.nodes["north"].registrar.is_on = True
+        yield Desk(network)
+
+
+def test_a_freeze_closes_a_claimed_file_at_once_until_the_hospital_ends_it(desk: Desk) -> None:
+    record = desk.wrongly_claimed(1, "doubted")
+
+    (frozen,) = desk("patient freeze 1 --reason doubt")["freezes"]
+
+    assert (desk.read(record, "doubted"), desk("patient freezes")["freezes"]) == ("file.frozen", [frozen])
+    assert (frozen["member"], frozen["reason"]) == ("north", "doubt")
+    assert desk("patient unfreeze 1 --reason checked")["freezes"] == desk("patient freezes")["freezes"] == []
+    assert desk.read(record, "doubted") == "ok"
+
+
+def test_after_move_number_no_version_opens_in_the_wrong_file_and_the_right_patient_sees_the_reads(desk: Desk) -> None:
+    record = desk.wrongly_claimed(2, "wrong")
+    desk.new_patient("anna")
+    move = f"patient move-number {SYSTEM}|2 --to anna --reason false-claim --all"
+
+    (moved,) = desk(move)["moved"]
+
+    versions = [each["record"] for each in desk("record list --patient wrong")["records"]]
+    assert (record in versions, [desk.read(each, "wrong") for each in versions]) == (True, ["record.misfiled"] * 2)
+    desk(move)
+    looks = desk.network.run("audit", "patient", "anna", "--looks", "--node", "north").stdout
+    assert looks.count("while it was in another patient's file") == 1
+    assert desk.read(moved["to"], "anna") == "ok"
+    assert desk(f"patient export --as anna --out {desk.network.folder}/anna")["trail_complete"]
+
+
+def test_the_desk_sees_which_hospitals_have_not_compared_a_file_that_a_search_has_found(desk: Desk) -> None:
+    desk(f"patient name {SYSTEM}|3 --given Vera --family Lind --born 3.2.1950")
+    desk.network.ask("key", "new", "eli", "--kind", "practitioner", "--no-passphrase")
+    desk("practitioner enrol eli --role physician")
+    eli = parse_did(desk.network.ask("key", "show", "eli")["did"])
+    search = desk.network.nodes["north"].patient_search
+
+    trio.run(partial(search.find, Query("", "Vera Lind", "1950-02-03"), eli, everywhere=True))
+
+    assert "south" in desk("patient other-files 3")["unanswered"]
+    assert desk("patient other-files 3 --separate eli", exit_code=2)["error"]["code"] == "usage"
