@@ -34,6 +34,8 @@ SYSTEM = "source"
 """The sender of these records, as ``record import --system`` names others."""
 NEW = "new"
 NOT_PERMITTED = "record.not_permitted"
+NO_FILE = b""
+"""Stands for another person who has no file here."""
 PARCEL_BYTES_MAX = 8 << 20
 _TRANSIENT = (Obstacle.BUSY, Obstacle.TIMED_OUT)
 _DENIED = "the patient is registered at another hospital, and their consent does not let this one add it"
@@ -106,22 +108,25 @@ class Intake:
             await self._deliver(target, parcel, resources, tally)
         return tally
 
-    async def withdraw(self, patient: bytes, record: str) -> bool:
+    async def withdraw(self, patient: bytes, record: str, belongs_to: bytes | None = None) -> bool:
         """Mark a record as entered in error, and wait for the ledger. Return False if it was not current.
 
+        If it ``belongs_to`` another patient, or to ``NO_FILE``, its earlier versions open for nobody either.
         Raises the same errors as ``file``.
         """
         async with self._parts.turns.wait(patient):
             file = await in_thread(PatientFile, self._parts.known, patient)
             document = await in_thread(file.document, record)
-            if document is None or document.is_erased or document.newest.withdrawn:
+            if document is None or document.is_erased or (document.newest.withdrawn and belongs_to is None):
                 return False
-            done = await self._storing.register_again(
-                file, record, About(patient=patient, categories=(), withdraws=True)
-            )
-        if done and done[0].transaction and (refusal := await self._refusal(done[0].transaction)):
+            if belongs_to is None:
+                about = About(patient=patient, categories=(), withdraws=True)
+                made, _ = await self._storing.register_again(file, record, about) or (None, b"")
+            else:
+                made = await self._storing.withdraw_misfiled(file, record, belongs_to or None)
+        if made and made.transaction and (refusal := await self._refusal(made.transaction)):
             raise FilingError(Obstacle.CONFLICT, *refusal)
-        return done is not None
+        return made is not None
 
     async def delivered_by(self, patient: bytes, numbers: Collection[str]) -> list[str]:
         """Return the records of a file whose sender has named the patient by some numbers, and by no other of them."""

@@ -11,7 +11,7 @@ from shlex import quote
 from node.fhir.people import Name, Traits, traits_of
 from node.member.threads import in_thread
 from node.people.patient_names import DESK_SYSTEM, PatientNames, PatientNumbers
-from node.source.intake import Intake, Target
+from node.source.intake import NO_FILE, Intake, Target
 from node.source.patients import EhrPerson, IdentityError, is_replaced
 from node.source.progress import WHOLE_FILE, Problem, ProgressStore
 from node.source.targets import NOBODY, Targets
@@ -51,7 +51,8 @@ class Merges:
         """
         async with self._targets.open(patient, found, is_live=True) as target:
             own, strangers = await self._sort(target)
-            await self._withdraw_copies(target, {each for group in strangers for each in group.ids})
+            current = {each.patient for each in target.copies.entries.values() if not each.is_withdrawn}
+            await self._withdraw_copies(target, current & {each for group in strangers for each in group.ids})
             target.copies.merged = [group.ids for group in (*own, *strangers) if len(group.ids) > 1]
             left = tuple(each for group in (*own, *strangers) for each in group.resources)
             EhrPerson(left, found.server).require_one(target.copies.numbers)
@@ -151,7 +152,7 @@ class Merges:
         await self._withdraw_copies(target, gone)
         leaving = await in_thread(self._with_companions, target.patient, numbers)
         for record in await self._intake.delivered_by(target.patient, leaving):
-            await self._intake.withdraw(target.patient, record)
+            await self._intake.withdraw(target.patient, record, NO_FILE)
         await in_thread(self._unlink, leaving)
         copies.numbers = await self._targets.numbers_of(target.patient)
         copies.merged = [[each for each in group if each not in gone] for group in copies.merged]
@@ -160,9 +161,11 @@ class Merges:
             log.warning("a patient of the EHR was taken out of another person's file; see: caretrace source problems")
 
     async def _withdraw_copies(self, target: Target, ids: Collection[str]) -> None:
+        """Close what came from some of the EHR's patients, also what the EHR has deleted since."""
         for name, each in [*target.copies.entries.items()]:
-            if each.patient in ids and not each.is_withdrawn:
-                await self._targets.withdraw(target, name, each.record)
+            if each.patient in ids:
+                owner = await self._targets.other_file(target, [target.copies.patients.get(each.patient, "")])
+                await self._targets.withdraw(target, name, each.record, owner)
 
     def _with_companions(self, patient: bytes, numbers: Collection[str]) -> list[str]:
         """Return a file's spellings of some numbers, and the other numbers that came only with them. This blocks."""

@@ -1,6 +1,6 @@
 """Gives a patient's file to one task of the source at a time, with the list of what was copied into it."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from copy import copy
 from weakref import WeakValueDictionary
@@ -12,7 +12,7 @@ from node.contracts.entries import PEOPLE, Patient
 from node.member.context import MemberContext
 from node.member.threads import in_thread
 from node.people.patient_names import DESK_SYSTEM, PatientNumbers
-from node.source.intake import Intake, Target
+from node.source.intake import NO_FILE, Intake, Target
 from node.source.patients import EhrPerson
 from node.source.progress import Copies, ProgressStore
 
@@ -55,12 +55,17 @@ class Targets:
                     with trio.CancelScope(shield=True):
                         await self._progress.keep_copies(patient, copies)
 
-    async def withdraw(self, target: Target, name: str, record: str) -> bool:
-        """Withdraw the record of a resource. Return False if it was not current."""
-        was_current = await self._intake.withdraw(target.patient, record)
+    async def withdraw(self, target: Target, name: str, record: str, belongs_to: bytes | None = None) -> bool:
+        """Withdraw the record of a resource, like ``Intake.withdraw``."""
+        was_current = await self._intake.withdraw(target.patient, record, belongs_to)
         if before := target.copies.entries.get(name):
             target.copies.entries[name] = replace(before, digest="", is_withdrawn=True)
         return was_current
+
+    async def other_file(self, target: Target, numbers: Iterable[str]) -> bytes:
+        """Return the other file here that has one of some numbers, or ``NO_FILE``."""
+        owners = await in_thread(lambda: [*map(self._numbers.owner, numbers)], reads_only=True)
+        return next((each for each in owners if each and each != target.patient), NO_FILE)
 
     def _current(self, patient: bytes, stored: Copies, numbers: tuple[str, ...]) -> Copies:
         """Return a list that a task may change, without what new numbers or a new consent have outdated."""
