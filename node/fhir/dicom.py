@@ -5,11 +5,12 @@ import warnings
 import zlib
 from io import BytesIO
 from itertools import islice
+from struct import Struct
 from typing import Any
 
 from pydicom import Dataset, dcmread
 from pydicom.filereader import read_dataset
-from pydicom.uid import DeflatedExplicitVRLittleEndian
+from pydicom.uid import DeflatedExplicitVRLittleEndian, ExplicitVRBigEndian
 
 from node.fhir.file_formats import BEGINNING_BYTES, ELEMENTS_MAX, LOCAL_SYSTEM, PARTIAL, RESOURCE_BYTES_MAX, date_of
 
@@ -22,6 +23,8 @@ _TEXTS = frozenset({"LO", "LT", "SH", "ST", "UC", "UT"})
 _NOT_SAID = ("Institution", "Manufacturer", "Station", "Software", "Issuer", "PatientID", "PatientAddress")
 _DATES = ("StudyDate", "SeriesDate", "AcquisitionDate", "ContentDate", "AcquisitionDateTime")
 _SYSTEMS = {"LN": "http://loinc.org", "SCT": "http://snomed.info/sct", "I10": "http://hl7.org/fhir/sid/icd-10"}
+_MARKS, _ITEM, _PIXELS, _UNDEFINED = 0xFFFE, 0xE000, 0x7FE0, 0xFFFFFFFF
+_LONG_KINDS = frozenset(b"OB OD OF OL OV OW SQ SV UC UN UR UT UV".split())
 _PREGNANT = 3
 """The value of Pregnancy Status for "definitely pregnant"."""
 
@@ -45,21 +48,42 @@ class _TooLargeError(Exception):
 
 
 def _parse(content: bytes) -> Dataset:
-    if content.count(b"\xfe\xff\x00\xe0") > ELEMENTS_MAX:  # The tag of an item of a sequence.
-        raise _TooLargeError
-    if DeflatedExplicitVRLittleEndian.encode() not in content:
-        return dcmread(BytesIO(content), stop_before_pixels=True)
-    # Attack: the library would unpack such a file without a limit.
-    file = BytesIO(content[BEGINNING_BYTES:])
-    meta = read_dataset(file, False, True, stop_when=lambda tag, _vr, _length: tag.group != 2)
-    is_packed = meta.get("TransferSyntaxUID") == DeflatedExplicitVRLittleEndian
-    if (
-        is_packed
-        and len(zlib.decompressobj(-zlib.MAX_WBITS).decompress(file.read(), RESOURCE_BYTES_MAX + 1))
-        > RESOURCE_BYTES_MAX
-    ):
+    file = BytesIO(content)
+    file.seek(BEGINNING_BYTES)
+    syntax = read_dataset(file, False, True, stop_when=lambda tag, _vr, _length: tag.group != 2).get(
+        "TransferSyntaxUID"
+    )
+    elements = memoryview(content)[file.tell() :]
+    if syntax == DeflatedExplicitVRLittleEndian:
+        # Attack: the library would unpack such a file without a limit.
+        elements = memoryview(zlib.decompressobj(-zlib.MAX_WBITS).decompress(elements, RESOURCE_BYTES_MAX + 1))
+        if len(elements) > RESOURCE_BYTES_MAX:
+            raise _TooLargeError
+    if _has_too_many(elements, ">" if syntax == ExplicitVRBigEndian else "<"):
         raise _TooLargeError
     return dcmread(BytesIO(content), stop_before_pixels=True)
+
+
+def _has_too_many(elements: memoryview, order: str) -> bool:
+    """Count elements and items by their headers alone (PS3.5, 7.1 and 7.5). The library takes 30 times as long."""
+    header, long = Struct(f"{order}HH2sH").unpack_from, Struct(f"{order}I").unpack_from
+    item, at, count, items = Struct(f"{order}HH").pack(_MARKS, _ITEM), 0, 0, 0
+    while at + 12 <= len(elements) and count <= ELEMENTS_MAX and items <= ELEMENTS_MAX:
+        group, number, kind, length = header(elements, at)
+        at += 8
+        if group == _MARKS:
+            items += number == _ITEM
+            continue
+        if kind in _LONG_KINDS:
+            (length,), at = long(elements, at), at + 4
+        elif not (kind.isalpha() and kind.isupper()):  # The file states no kinds.
+            (length,) = long(elements, at - 4)
+        if group == _PIXELS and length == _UNDEFINED:
+            break
+        count += 1
+        if length != _UNDEFINED and (length < 8 or elements[at : at + 4] != item):
+            at += length
+    return max(count, items) > ELEMENTS_MAX
 
 
 def _resource(data: Dataset) -> dict[str, Any]:

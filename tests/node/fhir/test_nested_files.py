@@ -6,12 +6,14 @@ import random
 from base64 import encodebytes, urlsafe_b64encode
 
 import pytest
-from pydicom.uid import DeflatedExplicitVRLittleEndian, ImplicitVRLittleEndian
+from pydicom import Dataset
+from pydicom.uid import DeflatedExplicitVRLittleEndian, ExplicitVRLittleEndian, ImplicitVRLittleEndian
 
 from caretrace.protocol.codes import CATEGORIES
 from node.fhir import contents, file_formats
 from node.fhir.classification import NO_CONTENT, UNREAD, StatedFacts, classify, is_about_unread, security_labels
 from node.fhir.contents import documents_in
+from node.fhir.dicom import resource_in_dicom
 from node.fhir.elements import FhirError
 from node.fhir.file_formats import UNREADABLE, resource_in, resource_in_pieces
 from node.fhir.people import PatientNames, numbers_named
@@ -181,6 +183,19 @@ def test_an_image_has_the_date_and_topic_of_its_study_and_says_that_its_pixels_w
 
     assert (result.labels, result.days, result.categories) == (("PREGNANT",), "2019-03-04", ("imaging",))
     assert UNREAD in result.guesses
+
+
+@pytest.mark.parametrize("syntax", [ExplicitVRLittleEndian, ImplicitVRLittleEndian, DeflatedExplicitVRLittleEndian])
+def test_an_image_with_too_many_elements_is_refused_before_it_is_parsed(syntax, monkeypatch):
+    finding = Dataset()
+    finding.update({"RelationshipType": "CONTAINS", "ValueType": "TEXT", "TextValue": "normal"})
+    fitting, larger = (dicom(syntax, ContentSequence=[finding] * count) for count in (32, 33))
+    monkeypatch.setattr("node.fhir.dicom.ELEMENTS_MAX", 99)
+
+    assert len(resource_in_dicom(fitting)["note"]) == 32
+    monkeypatch.delattr("node.fhir.dicom.dcmread")
+    with pytest.raises(ValueError, match="more than 99 elements"):
+        resource_in_dicom(larger)
 
 
 def test_the_name_of_an_institution_is_no_topic_of_an_image():
