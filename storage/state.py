@@ -1,7 +1,7 @@
 """The state of the ledger: keys and values in LevelDB, and the tree whose root every certificate signs.
 
-Start with ``State``. It uses no entry before the entry's bucket was compared with the tree since the ledger was opened.
-If the hashes of the tree were kept, this happens when a bucket is first needed, and ``check`` does it for the others.
+Start with ``State``. It compares each value that it reads with the tree, and also each "no such entry": a damaged
+filter of LevelDB hides an entry without an error. ``check`` compares the buckets that nobody has needed yet.
 
 The other classes spare it work. None of them is trusted: ``Subtrees`` computes buckets from the stored entries,
 ``SubtreeFile`` caches them, and ``KeptHashes`` keeps their hashes for the next start.
@@ -93,6 +93,7 @@ class State:
         self.get = self._values.young.__getitem__
         self._lock = Lock()
         self._applied_count = 0
+        self._staged: PreparedState | None = None
         self._kept: KeptHashes | None = None
         # 1 for each bucket whose stored entries were compared with the tree.
         self._checked = bytearray(b"\x01" * self._tree.bucket_count)
@@ -239,34 +240,70 @@ class State:
                 value = values.old[key]
                 values.put(key, value)
                 return value
-        key_hash = digest(key)
-        value = None if self._is_known_absent(key_hash) else self._read(key_hash)
+        value = self._read(digest(key))
         with self._lock:
             # A block may have changed this key since we read it. Do not cache the old value.
             if applied_count == self._applied_count:
                 values.put(key, value)
         return value
 
-    def _is_known_absent(self, key_hash: bytes) -> bool:
-        """Tell without the database whether a key has no entry.
+    def _read(self, key_hash: bytes) -> bytes | None:
+        """Return the stored value that the tree covers.
 
-        A search for a missing key is expensive in LevelDB: it visits each level, and causes earlier compactions.
+        A search for a missing key is expensive in LevelDB: it visits each level, and causes earlier compactions. So the
+        cached bucket answers that.
         """
+        bucket = self._cached_bucket(key_hash)
+        if bucket is not None:
+            half = len(bucket) // 2
+            at = bucket.find(key_hash, 0, half)
+            if at < 0:
+                return None
+            value = self._database.get(STATE + key_hash)
+            if value is not None and bucket.startswith(entry_leaf(key_hash, digest(value)), half + at):
+                return value
+        # A scan uses no filter.
+        return self._scan_bucket(bucket_index(key_hash, self._tree.depth)).get(key_hash)
+
+    def _cached_bucket(self, key_hash: bytes) -> Bucket | None:
         tree = self._tree
         index = bucket_index(key_hash, tree.depth)
         path, expected = tree.bucket_count + index, tree.bucket_hash(index)
         if expected == EMPTY_ROOT:
-            return True
+            return b""
         content = self._subtrees.cached(path, expected) if tree.splits else self._buckets.young.get(path)
         while content is not None and len(content) == NODE_BYTES:
             path, expected = child_towards(path, content, key_hash)
             content = self._subtrees.cached(path, expected)
-        return content is not None and key_hash not in content
+        return content
 
-    def _read(self, key_hash: bytes) -> bytes | None:
-        index = bucket_index(key_hash, self._tree.depth)
-        self._check(index, index + 1)
-        return self._database.get(STATE + key_hash)
+    def _scan_bucket(self, index: int) -> dict[bytes, bytes]:
+        """Return a bucket's values by the hashes of their keys, after comparing them with the tree.
+
+        Another thread may have written a block that the tree does not have yet. Its hashes count too.
+        """
+        path = self._tree.bucket_count + index
+        while True:
+            applied_count, covered = self._applied_count, self._covered(index)
+            values = {stored[_HASH]: value for stored, value in self._database.scan(STATE, *path_bounds(path, path))}
+            bucket = b"".join([*values, *(entry_leaf(key_hash, digest(value)) for key_hash, value in values.items())])
+            for tree, expected in covered | self._covered(index):
+                subtree = self._hashed(tree, index, bucket)
+                if subtree[0] == expected:
+                    if tree.splits:
+                        self._subtrees.keep({path: subtree})
+                    self._checked[index] = 1
+                    return values
+            if applied_count == self._applied_count:
+                raise DatabaseCorruptError(AREAS[STATE], "not what the head's certificate covers")
+
+    def _covered(self, index: int) -> set[tuple[StateTree, bytes]]:
+        """Return the hash of a bucket before and after the block that is being written, each with its tree."""
+        staged, tree = self._staged, self._tree
+        before = {(tree, tree.bucket_hash(index))}
+        if staged is None:
+            return before
+        return before | {(staged.base, staged.tree.levels[0].get(index) or staged.base.bucket_hash(index))}
 
     def prepare(self, writes: Mapping[bytes, bytes | None], version: int = 0) -> PreparedState:
         """Compute the state after the writes of a block of this protocol version. None deletes a key.
@@ -285,6 +322,7 @@ class State:
 
     def stage(self, prepared: PreparedState, batch: Any) -> None:
         """Add the prepared writes to the batch of their block, which must be written next."""
+        self._staged = prepared
         if self._kept is not None:
             changed = prepared.tree.levels[0]
             self._kept.append(changed if prepared.base is self._tree else {**prepared.base.hashes(), **changed})

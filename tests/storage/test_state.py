@@ -124,7 +124,12 @@ class Interrupted(Database):
     meanwhile: Callable[[], None] | None = None
 
     def get(self, key: bytes) -> bytes | None:
-        value = super().get(key)
+        return self._interrupted(super().get(key))
+
+    def scan(self, *bounds):
+        return self._interrupted(list(super().scan(*bounds)))
+
+    def _interrupted(self, value):
         if self.meanwhile is not None:
             meanwhile, self.meanwhile = self.meanwhile, None
             meanwhile()
@@ -231,3 +236,49 @@ def test_a_bucket_that_is_not_what_the_root_covers_is_never_built_upon(database:
 
     with pytest.raises(DatabaseCorruptError):
         state.prepare({b"key": b"new"})
+
+
+class Misreading(Database):
+    """Answers a search for one key as LevelDB does when a table's filter is damaged: with an older value, or none."""
+
+    older: bytes | None = None
+
+    def get(self, _key: bytes) -> bytes | None:
+        return self.older
+
+
+@pytest.mark.parametrize("version", [0, 3])
+@pytest.mark.parametrize("older", [None, b"active"])
+def test_an_entry_that_a_damaged_filter_hides_is_found(folder: Path, version: int, older: bytes | None) -> None:
+    database = Misreading.open(folder, create=True)
+    write(database, State(database, DEPTH), {b"consent": b"revoked"})
+    state, database.older = State.load(database, DEPTH, version), older
+
+    assert (state.get(b"consent"), state.get(b"other")) == (b"revoked", None)
+    database.close()
+
+
+@pytest.mark.parametrize("version", [0, 3])
+@pytest.mark.parametrize("stored", [None, b"active"])
+def test_an_entry_that_changes_on_the_disk_after_its_check_is_damage(database: Database, version, stored) -> None:
+    other = State(database, DEPTH)
+    write(database, other, {b"consent": b"revoked"})
+    state = State.load(database, DEPTH, version)
+    write(database, other, {b"consent": stored})
+
+    with pytest.raises(DatabaseCorruptError):
+        state.get(b"consent")
+
+
+@pytest.mark.parametrize("version", [0, 3])
+def test_a_block_that_is_written_but_not_applied_yet_is_no_damage(database: Database, version: int) -> None:
+    write(
+        database,
+        State(database, 1),
+        {bytes([number]): b"old" for number in range(256)} | {b"a%d" % n: b"" for n in range(99)},
+    )
+    state, batch = State.load(database, 1), database.batch(sync=False)
+    state.stage(state.prepare({bytes([number]): b"new" for number in range(0, 256, 2)}, version), batch)
+    database.write(batch)
+
+    assert [state.get(bytes([number])) for number in range(256)] == [b"new", b"old"] * 128
