@@ -106,7 +106,7 @@ async def test_a_merge_that_the_ehr_undoes_is_undone_here_and_a_person_checks_th
     assert (await compared(town), await compared(town), numbers(town)) == (ONLY_HERS, ONLY_HERS, ["4711"])
     ((_, problem),) = await town.source.problems()
     assert (problem.code, len(problem.candidates)) == ("source.unmerged", 1)
-    assert town.north.filing.closures.is_misfiled(IdKind.RECORD.parse(problem.candidates[0]))
+    assert town.north.closures.is_misfiled(IdKind.RECORD.parse(problem.candidates[0]))
     assert problem.detail.endswith("caretrace source pull 4711 --other-person 4800")
 
     await town.source.merges.separate(PIA.key, [f"{SYSTEM}|4800"], is_checked=True)
