@@ -20,6 +20,7 @@ from zipfile import ZIP_DEFLATED, ZipFile
 import click
 import msgspec
 
+from caretrace.answers.gaps import RecordGap
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.fetching import asked_again, ciphertext_file, fetch_ciphertext
@@ -36,6 +37,7 @@ from caretrace.client.reading import (
     require_member,
 )
 from caretrace.client.receipts import Receipt
+from caretrace.client.record_lists import fields_of, list_records, notes_on, wait_for_ehrs, will_pass
 from caretrace.client.sending import make_body
 from caretrace.client.session import Session
 from caretrace.client.trail import TRANSACTIONS, VerifiedTrail, receipt_of_line, verify_trail, whole_trail
@@ -54,7 +56,7 @@ from caretrace.protocol.transaction import sign_body, transaction_id
 from cli.command import Answer, Verb
 from cli.layout import facts, printable, table
 from cli.options import FOLDER, signing
-from cli.own_log import AccessHistory, answer_list, fetch_repeats, list_records_as
+from cli.own_log import AccessHistory, answer_list, fetch_repeats, own_query
 from cli.progress import Progress
 from cli.sealed_research import is_sealing, research_of
 from cli.trail_forms import FIELDS, as_csv, as_spreadsheet
@@ -96,16 +98,19 @@ def export_records(
     if (code is None) is (case_id is None):
         raise usage_error("choose --purpose or --case", "--purpose CODE, or --case CASE")
     named = set(map(category, categories))
-    listed = list_records_as(session, key, did)
+    query = own_query(session, key, did)
+    wait_for_ehrs(session, did, **query)
+    listed = list_records(session, did, **query)
+    notes = printable("\n".join(listed.notes()))
     wanted = [
         WantedFile(str(each["record"]), str(each["custodian"]))
-        for each in listed
+        for each in listed.records
         if each["newest"] == each["record"]
         and each["servable"]
         and (not named or named & set(each.get("categories") or [each["category"]]))
     ]
     if not wanted:
-        raise CareTraceError("record.not_found", "there is no such record of this patient that can be read")
+        raise CareTraceError("record.not_found", "there is no such record of this patient that can be read", hint=notes)
     out.mkdir(mode=0o700, parents=True, exist_ok=True)
     case = find_id(session, IdKind.CASE, case_id) if case_id else None
     reads = ManyReads(session, key, out, purpose(code) if code else "", case)
@@ -117,15 +122,16 @@ def export_records(
     missing = [each for each in came if not each["file"]]
     rows = [[each["record"], each["file"] or "-", each.get("bytes"), each.get("why") or "read"] for each in came]
     text = table(["RECORD", "FILE", "BYTES", "WHAT CAME OF IT"], rows, "no records")
-    fields = {"out": str(out), "records": came, "missing": len(missing)}
-    is_later = any(each["try_again"] for each in missing)
-    return Answer(fields, text, exit_code=Exit.UNREACHABLE if is_later else Exit.REFUSED if missing else Exit.OK)
+    fields = {"out": str(out), "records": came, "missing": len(missing)} | fields_of(listed.gaps, listed.ehr_copies)
+    is_later = any(each["try_again"] for each in missing) or will_pass(listed.gaps)
+    return Answer(fields, text, notes, exit_code=Exit.UNREACHABLE if is_later else Exit.REFUSED if missing else Exit.OK)
 
 
 # --- The exported file ------------------------------------------------------------------------------------------------
 
 
 _OWN_REQUEST = "PATRQT"
+_GAPS_FILE = "INCOMPLETE.txt"
 _WITHHELD_FILE = "WITHHELD.txt"
 _WITHHELD_WORDS = (
     "Some records may be hidden from the person who made this export. It lacks these records, their lines of the "
@@ -245,6 +251,15 @@ class ExportedFile:
             self._session.open(self._key)
             self._write_json("research.json", research_of(self._session, parse_did(self._patient)))
 
+    def write_gaps(self) -> list[RecordGap]:
+        """Have the hospitals copy the file from their EHRs. Write and return what is still missing then."""
+        gaps = wait_for_ehrs(self._session, self._patient, **own_query(self._session, self._key, self._patient))
+        (self._folder / _GAPS_FILE).unlink(missing_ok=True)
+        if gaps:
+            text = printable("".join(f"{each}\n" for each in notes_on(gaps)))
+            write_private(self._folder / _GAPS_FILE, text.encode(), replace=True)
+        return gaps
+
     def write_records(self) -> list[Json]:
         """Fetch every missing record; return what is known of each, and the reason if it is still missing."""
         made = [line for line in self._lines() if line["action"] in ("add-record", "amend-record")]
@@ -267,8 +282,8 @@ class ExportedFile:
 
     def _shown(self) -> dict[str, Json]:
         """Return what the ledger says of each of the patient's records."""
-        listed = list_records_as(self._session, self._key, self._patient)
-        return {record["record"]: record for record in listed}
+        listed = list_records(self._session, self._patient, **own_query(self._session, self._key, self._patient))
+        return {record["record"]: record for record in listed.records}
 
     def _is_here(self, record: Json | None) -> bool:
         if not record or not record["file"]:
@@ -352,6 +367,7 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     if (folder / _README).exists() and not (folder / "records.json").exists():
         raise usage_error(f"{folder / _README} exists already, and is not of an export", "--out with a new folder")
     file = ExportedFile(session, key, did, folder)
+    gaps = file.write_gaps()
     records = file.write_records()
     # Before the trail, so that the trail has the permit of each repeated opening.
     repeats, failure = _write_repeats(file)
@@ -362,7 +378,7 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     receipts = file.write_receipts(trail.lines)
     _write_offline(session, did, folder)
     missing = [record for record in records if not record["file"]]
-    is_later = any(record["try_again"] for record in missing)
+    is_later = any(record["try_again"] for record in missing) or will_pass(gaps)
     if is_archive and not is_later:
         _pack(folder, out)
     fields = {
@@ -381,10 +397,11 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     failures = {"this hospital's repeated openings are missing": failure, "a hospital's log is not checked": unchecked}
     notes += [f"{what}: {error}" for what, error in failures.items() if error and error.code != WITHHELD]
     notes += [_WITHHELD_WORDS] if file.is_withheld else []
+    notes += map(printable, notes_on(gaps))
     is_forged = any(error and error.code == LogMismatchError.code for error in failures.values())
     code = Exit.UNVERIFIED if is_forged else Exit.UNREACHABLE if is_later else Exit.OK
     shown = fields | {"trail_complete": "proved" if trail.is_complete else "not proved; verify_export.py says why"}
-    return Answer(fields, facts(shown.items()), "\n".join(notes), exit_code=code)
+    return Answer(fields | fields_of(gaps, []), facts(shown.items()), "\n".join(notes), exit_code=code)
 
 
 def _write_repeats(file: ExportedFile) -> tuple[int | None, CareTraceError | None]:

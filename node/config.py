@@ -165,9 +165,10 @@ class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
     ``export_types`` are the types of a Bulk Data export, if they are not those of the searches.
     With a ``client_id``, the node logs in at ``token_url``, or where the EHR says, and asks for ``scope``. ``ca`` is a
     file with the certificate (PEM) of a private authority. ``searches`` are types, each with optional parameters. Files
-    are compared again after ``refresh_minutes``. ``mllp`` is ``HOST:PORT`` for HL7 version 2 from ``mllp_senders``, or
-    ``off``. ``mllp_authority`` is the assigning authority of the hospital's numbers. ``mllp_number_types`` are their
-    types. An admission declares a treatment of ``treatment_days``; none with 0.
+    are compared again after ``refresh_minutes``, and allergies and medicines at a read after ``fresh_seconds``.
+    ``mllp`` is ``HOST:PORT`` for HL7 version 2 from ``mllp_senders``, or ``off``. ``mllp_authority`` is the assigning
+    authority of the hospital's numbers. ``mllp_number_types`` are their types. An admission declares a treatment of
+    ``treatment_days``; none with 0.
     """
 
     fhir: _WebAddress = ""
@@ -180,6 +181,7 @@ class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
     searches: Annotated[tuple[_Search, ...], msgspec.Meta(min_length=1, max_length=64)] = SOURCE_SEARCHES
     export_types: Annotated[tuple[_ResourceType, ...], msgspec.Meta(max_length=64)] = ()
     refresh_minutes: Annotated[int, msgspec.Meta(ge=1, le=10_080)] = 60
+    fresh_seconds: Annotated[int, msgspec.Meta(ge=1, le=604_800)] = 3
     mllp: str = "off"
     mllp_senders: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     mllp_authority: Annotated[str, msgspec.Meta(max_length=255)] = ""

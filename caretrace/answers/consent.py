@@ -3,6 +3,7 @@
 from msgspec import UNSET, Struct
 
 from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
+from caretrace.answers.gaps import RecordGap
 from caretrace.answers.trail import ActorNames
 
 
@@ -198,6 +199,7 @@ class SensitiveRecords(Struct, kw_only=True):
 
     records: list[SensitiveRecord]
     not_covered: list[str]
+    incomplete: Omittable[list[RecordGap]] = UNSET
 
 
 class SealedLabelRule(Struct, kw_only=True):

@@ -47,3 +47,7 @@ class EhrCopy(Struct, kw_only=True):
 
     member: str
     as_of: dict[str, Time]
+
+    def words(self) -> str:
+        """Say how old the oldest part of the copy is."""
+        return f"{self.member} copies this file from its EHR, as of {min(self.as_of.values(), default='never')}."

@@ -3,7 +3,7 @@
 from msgspec import UNSET, Struct
 
 from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
-from caretrace.answers.gaps import RecordGap
+from caretrace.answers.gaps import EhrCopy, RecordGap
 
 
 class Record(Struct, kw_only=True):
@@ -41,13 +41,15 @@ class Record(Struct, kw_only=True):
 class RecordPage(Struct, kw_only=True):
     """A page of a patient's records, the newest first. ``next`` is ``before`` of the next page.
 
-    ``withheld``: a delegate gets only some records. The first page says if the file is ``incomplete``.
+    ``withheld``: a delegate gets only some records. The first page says if the file is ``incomplete``, and how old
+    the ``ehr_copies`` are.
     """
 
     records: list[Record]
     next: str | None = None
     withheld: Omittable[bool] = UNSET
     incomplete: Omittable[list[RecordGap]] = UNSET
+    ehr_copies: Omittable[list[EhrCopy]] = UNSET
 
 
 class CategoryCount(Struct, kw_only=True):
@@ -73,14 +75,19 @@ class OverviewRecord(Struct, kw_only=True):
 
 
 class RecordOverview(Struct, kw_only=True):
-    """A patient's current records, counted by category, with those of one category or of the summary."""
+    """A patient's current records, counted by category, with those of one category or of the summary.
+
+    ``newest`` is the record that was added or corrected last.
+    """
 
     kinds: list[CategoryCount]
     custodians: list[str]
     has_copies: bool
     in_summary: int
     records: list[OverviewRecord]
+    newest: Omittable[Id] = UNSET
     incomplete: Omittable[list[RecordGap]] = UNSET
+    ehr_copies: Omittable[list[EhrCopy]] = UNSET
 
 
 class RecordRelease(Struct, kw_only=True):

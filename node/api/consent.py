@@ -6,6 +6,7 @@ from typing import Annotated
 
 import msgspec
 from fastapi import Path, Query, Request
+from msgspec import UNSET
 
 from caretrace.answers.consent import (
     CareTeam,
@@ -79,6 +80,7 @@ from node.member.threads import in_thread
 from node.records.access import WAITS, why_waits
 from node.records.labels import SEALED_RULE
 from node.records.sensitive import current_records, find_topics
+from node.source.lacks import Question
 from node.views.access import check_consent, check_for_study, check_reads
 from node.views.consent import (
     draft,
@@ -371,6 +373,7 @@ class LabelRules:
                 detail, hint = "only the patient's own hospital can read all labels", f"ask the node of {keeper}"
                 raise ProblemError(409, "labels.other_hospital", detail, hint=hint)
             denials, not_covered = await services.labels.denials(did)
+        gaps, _ = await services.gaps.find(did, Question(is_own=rights.is_patients(request, did)))
         state, known = services.ledger.state, services.held.knowledge().known
         if request.scope.get("asked") is None:
             await services.listings.note(did, None)
@@ -395,7 +398,7 @@ class LabelRules:
                 for record, until_ms in zip(topics, waits, strict=True)
                 if until_ms is None
             ]
-        return SensitiveRecords(records=shown, not_covered=list(not_covered))
+        return SensitiveRecords(records=shown, not_covered=list(not_covered), incomplete=gaps or UNSET)
 
 
 # --- Requests for a consent -------------------------------------------------------------------------------------------

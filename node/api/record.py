@@ -116,6 +116,7 @@ from node.records.misfiled import Mixup, MixupReview
 from node.records.patient_check import is_about_another
 from node.records.record_identity import How, Pairing
 from node.records.record_search import FOUND_MAX, RelevanceRequest, SearchRequest
+from node.source.lacks import FRESH_KINDS, Question
 from node.vault.errors import VaultError, VaultUnreachableError
 from node.views.record import list_corrections, list_erasures, show_correction, show_erasure, show_record
 from node.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX, chain, show_id
@@ -160,21 +161,26 @@ class Records:
         limit: Limit = LIST_LENGTH_MAX,
         overview: Annotated[str, Query(max_length=64, description="counts, summary, or a category")] = "",
         signed_pass: Pass = "",
+        export: bool = False,
     ) -> RecordPage | RecordOverview:
         """A patient's records, the newest first, a page at a time.
 
         ``linked``: also those of other DIDs that the patient told this member of, at most ``limit`` for each DID.
         ``overview``: count all records by category instead, and name only those of a category or of the summary.
+        The patient's own look makes hospitals copy her file from their EHRs. ``export``: they compare all of it again.
         """
         did = person(patient, "patient")
+        is_own = is_patients(request, did)
+        is_for_patient = is_own or self._has_pass(request, did, signed_pass)
         others = [link.other for link in links_of(self._services, did) if link.other] if linked else []
         patients = list(dict.fromkeys([did, *others]))
-        gaps = [gap for each in (() if before else patients) for gap in await self._services.gaps.find(each)]
+        question = Question(fresh=FRESH_KINDS, is_own=is_for_patient, is_export=is_for_patient and export)
+        files = [await self._services.gaps.find(each, question) for each in (() if before else patients)]
         found = await _page_of_records(request, self._services, patients, before, RECORDS_MAX if overview else limit)
-        found.incomplete = gaps or UNSET
+        found.incomplete = [gap for each in files for gap in each.gaps] or UNSET
+        found.ehr_copies = [copy for each in files for copy in each.ehr_copies] or UNSET
         await mark_own(self._services, found.records)
-        is_own = is_patients(request, did)
-        if not is_own and not self._has_pass(request, did, signed_pass):
+        if not is_for_patient:
             # Attack: notes at the same time in two trails show that both belong to one person. So only one is made.
             await self._services.listings.note(did, asker(request))
         if not overview:
@@ -182,7 +188,8 @@ class Records:
             return found
         reader = None if is_own else asker(request)
         shown = await _show_overview(self._services, did, reader, found.records, overview)
-        shown.incomplete = found.incomplete
+        shown.newest = found.records[0].record if found.records else UNSET
+        shown.incomplete, shown.ehr_copies = found.incomplete, found.ehr_copies
         return shown
 
     def _has_pass(self, request: Request, patient: bytes, signed_pass: str) -> bool:

@@ -5,20 +5,23 @@ from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
-from caretrace.answers.gaps import RecordGap
+from caretrace.answers.gaps import EhrCopy, RecordGap
 from node.api.replies import ProblemError
 from node.fhir.elements import operation_outcome
 from node.fhir.search import DOCUMENT
 from node.gateway.requests import Json, Resource
 
 GAP_EXTENSION = "urn:caretrace:gap"
+COPY_EXTENSION = "urn:caretrace:ehr-copy"
 
 _ERASED = "record.erased"
-_NOT_PERMITTED = ("consent.denied", "registration.objected")
+_NOT_PERMITTED = ("consent.denied", "record.misfiled", "registration.objected")
 _CAUSES = {
     "consent.denied": "not_permitted",
     "custodian.unreachable": "unreachable",
+    "file.frozen": "withheld",
     "record.damaged": "lost",
+    "record.in_doubt": "identity",
     "record.not_held": "lost",
     "vault.unreachable": "unreachable",
 }
@@ -51,11 +54,15 @@ class SearchGaps:
         """Begin a search for a FHIR type."""
         self._kind = kind
         self._issues: dict[tuple[str, str], _Issue] = {}
+        self._as_of: dict[str, str] = {}
         self.refusal: ProblemError | None = None
         self.is_counted = True
 
-    def add_of_sources(self, gaps: Iterable[RecordGap]) -> None:
+    def add_of_sources(self, gaps: Iterable[RecordGap], copies: Iterable[EhrCopy]) -> None:
         """Add those gaps of the hospitals' EHRs that may hide a match. Every record has a DocumentReference."""
+        for copy in copies:
+            if times := [time for kind, time in copy.as_of.items() if self._kind in (kind, DOCUMENT)]:
+                self._as_of.setdefault(copy.member, min(times))
         for gap in gaps:
             if self._kind == DOCUMENT or gap.concerns(self._kind):
                 own = gap if self._kind == DOCUMENT else replace(gap, types=[self._kind])
@@ -90,7 +97,9 @@ class SearchGaps:
             issue.gap.records.append(name.partition("/")[2])
 
     def write_into(self, bundle: Resource) -> None:
-        """Add an OperationOutcome to a Bundle, unless it is complete."""
+        """Add an OperationOutcome to a Bundle, unless it is complete. Its ``meta`` says when each EHR was asked."""
+        if self._as_of:
+            bundle["meta"] = {"extension": [_copy_extension(*each) for each in self._as_of.items()]}
         if issues := [_shown(code, issue) for (code, _), issue in self._issues.items()]:
             outcome = {"resourceType": "OperationOutcome", "issue": issues}
             bundle.setdefault("entry", []).append({"resource": outcome, "search": {"mode": "outcome"}})
@@ -99,11 +108,15 @@ class SearchGaps:
 def _shown(code: str, issue: _Issue) -> Json:
     detail = f"{issue.detail}: {', '.join(issue.names)}" if issue.names else issue.detail
     found: Json = operation_outcome(503, code, "The result is incomplete", detail)["issue"][0]
-    return {"extension": [gap_extension(issue.gap)], **found, "severity": "warning", "code": "incomplete"}
+    return {"extension": [_gap_extension(issue.gap)], **found, "severity": "warning", "code": "incomplete"}
 
 
-def gap_extension(gap: RecordGap) -> Json:
-    """Return a gap as a FHIR extension."""
+def _copy_extension(member: str, as_of: str) -> Json:
+    parts = [{"url": "member", "valueString": member}, {"url": "asOf", "valueInstant": as_of}]
+    return {"url": COPY_EXTENSION, "extension": parts}
+
+
+def _gap_extension(gap: RecordGap) -> Json:
     parts = [{"url": "member", "valueString": gap.member}, {"url": "cause", "valueCode": gap.cause}]
     parts += [{"url": "type", "valueCode": each} for each in gap.types]
     parts += [{"url": "asOf", "valueInstant": gap.as_of}] if gap.as_of else []

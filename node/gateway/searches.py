@@ -138,7 +138,9 @@ class _Scan:
             found = await find_candidates(
                 self._asked, msgspec.structs.replace(self._request, after=reached, limit=limit)
             )
-            result.gaps.add_of_sources(() if self._named else found.gaps)
+            # A search by id lacks no other record, but the one that it names may be outdated.
+            gaps = [each for each in found.gaps if not self._named or each.as_of]
+            result.gaps.add_of_sources(gaps, found.ehr_copies)
             await self._open([*found.sorted, *(found.unsorted if is_first else ())], result)
             result.matches = [each for each in result.matches if after is None or each[0] > after]
             if not found.goes_on:

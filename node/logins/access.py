@@ -49,6 +49,7 @@ from node.member.threads import in_thread
 from node.metrics import Metrics
 from node.records.access import NOT_LOGGED, CustodianUnreachableError, OpenedRead
 from node.records.record_search import Match, SearchRequest
+from node.source.lacks import Question
 from node.views.access import Treatment, check_reads
 from node.views.record import show_record
 from node.views.rendering import show_time_ms
@@ -775,7 +776,7 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
         detail = "only the people concerned and the node's operator can request this"
         raise LoginError(Failure.NOT_PERMITTED, "http.not_yours", detail)
     # Before the search: each record that is not reported as missing is then on this node's ledger.
-    gaps = await services.gaps.find(patient)
+    gaps, ehr_copies = await services.gaps.find(patient, Question(fresh=(asked.kind,)))
     request = SearchRequest(
         patient=patient,
         reader=who.did,
@@ -813,6 +814,7 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
         unsorted=tuple(shown(each, is_placed=False) for each in unsorted),
         goes_on=len(found) > asked.limit,
         gaps=tuple(gaps),
+        ehr_copies=tuple(ehr_copies),
     )
     await mark_own(services, [each.entry for each in (*answer.sorted, *answer.unsorted) if each.entry])
     return answer

@@ -121,7 +121,9 @@ class Refreshes(Follower[bytes]):
                 self._ehr.outage = str(error)
         since_ms, files = self._pulls.fresh_since_ms(), await self._progress.load()
         followed = ((patient, each) for patient, each in files.items() if each.readings or each.notices)
-        return [patient for patient, each in followed if each.outdated(self._pulls.kinds, 0, since_ms)]
+        old = [patient for patient, each in followed if each.outdated(self._pulls.kinds, 0, since_ms)]
+        # A file whose consents open only some types always lacks the others.
+        return [patient for patient in old if await self._pulls.due(patient) != []]
 
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Compare the next files."""

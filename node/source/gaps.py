@@ -1,24 +1,24 @@
-"""Tells a search what a patient's file still lacks of the hospitals' EHRs, so that it never looks complete too early.
+"""Tells each list of a patient's records what it lacks of the hospitals' EHRs, and how old the copies are.
 
 A hospital that has not copied anything yet is no custodian on the ledger. So a node asks every hospital that has a
 source. It learns which ones have by asking all of them once.
 """
 
 import logging
-import math
 from collections.abc import Awaitable, Callable
-from typing import Annotated, Literal
+from typing import Annotated, Literal, NamedTuple
 
 import msgspec
 import trio
+from msgspec.structs import replace
 
-from caretrace.answers.gaps import RecordGap
+from caretrace.answers.gaps import EhrCopy, RecordGap
 from caretrace.protocol.codec import Bytes32, Form, MemberName, Uint, Value, encode
-from node.contracts.entries import CUSTODIANS, MEMBER_NAMES, PEOPLE, present_name
+from node.contracts.entries import CUSTODIANS, MEMBER_NAMES, PEOPLE, acts_for, present_name
 from node.member.context import MemberContext
 from node.member.peer_service import PeerService
 from node.member.threads import in_thread
-from node.source.lacks import Kinds, Lack
+from node.source.lacks import FRESH_KINDS, REREAD_S, FileCoverage, Kinds, Lack, Question, shown_gap
 from node.vault.data_keys import DataKeys
 from node.vault.errors import VaultError
 from node.views.rendering import show_time_ms
@@ -37,14 +37,21 @@ class GapRequest(Value, frozen=True):
 
     patient: Bytes32
     height: Uint
+    question: Question
 
 
 class GapAnswer(Value, frozen=True):
-    """What is missing. All other records are registered up to ``height``."""
+    """What is missing; None if the hospital has no source. All other records are registered up to ``height``."""
 
-    has_source: bool
     height: Uint
-    lacks: Annotated[tuple[Lack, ...], msgspec.Meta(max_length=16)]
+    coverage: FileCoverage | None
+
+
+class FirstGapRequest(Value, frozen=True):
+    """A ``GapRequest`` in release 0.6.0."""
+
+    patient: Bytes32
+    height: Uint
 
 
 class FirstLack(Value, frozen=True):
@@ -63,86 +70,106 @@ class FirstGapAnswer(Value, frozen=True):
 
 
 GAPS_SERVICE: PeerService[GapRequest, GapAnswer] = PeerService(
-    "source.gaps/2", Form(GapRequest, 64), Form(GapAnswer, 80 << 10), REQUEST_TIMEOUT_S, logger="caretrace.source"
+    "source.gaps/2", Form(GapRequest, 8 << 10), Form(GapAnswer, 80 << 10), REQUEST_TIMEOUT_S, logger="caretrace.source"
 )
-FIRST_GAPS_SERVICE: PeerService[GapRequest, FirstGapAnswer] = PeerService(
-    "source.gaps", Form(GapRequest, 64), Form(FirstGapAnswer, 40 << 10), REQUEST_TIMEOUT_S, logger="caretrace.source"
+FIRST_GAPS_SERVICE: PeerService[FirstGapRequest, FirstGapAnswer] = PeerService(
+    "source.gaps",
+    Form(FirstGapRequest, 64),
+    Form(FirstGapAnswer, 40 << 10),
+    REQUEST_TIMEOUT_S,
+    logger="caretrace.source",
 )
 _MEMBERS: Form[tuple[str, ...]] = Form(tuple[MemberName, ...], 64 << 10)
-_ANYTHING: tuple[Lack, ...] = (Lack("unreachable", ()),)
+_UNREACHABLE = FileCoverage(lacks=(Lack("unreachable", ()),))
+_NO_QUESTION = Question()
+
+
+class Completeness(NamedTuple):
+    """What a list of records lacks, and when the hospitals last asked their EHRs."""
+
+    gaps: list[RecordGap]
+    ehr_copies: list[EhrCopy]
 
 
 class Gaps:
     """Asks the hospitals what a file lacks, and answers them.
 
     Attributes:
-        own: returns what a file lacks of this hospital's EHR; None if the hospital has no source.
+        own: answers for this hospital's EHR. It is None, or returns None, if the hospital has no source.
     """
 
     def __init__(self, context: MemberContext, data_keys: DataKeys) -> None:
         """Begin without a source."""
         self._context, self._data_keys = context, data_keys
-        self.own: Callable[[bytes], Awaitable[tuple[Lack, ...]]] | None = None
+        self.own: Callable[[bytes, Question], Awaitable[FileCoverage | None]] | None = None
         self._sources: set[str] | None = None
+        self._without_source: set[str] = set()
         self._skipped_until: dict[str, float] = {}
 
     def on_connected(self, member: str) -> None:
         """Ask a member again. Its node restarts to get a source."""
+        self._without_source.discard(member)
         self._skipped_until.pop(member, None)
 
-    async def find(self, patient: bytes) -> list[RecordGap]:
+    async def find(self, patient: bytes, question: Question = _NO_QUESTION) -> Completeness:
         """Return what a file lacks. Call it before looking at the records: the ledger then has all the others."""
         if self._sources is None:
             stored = await in_thread(self._data_keys.find_known, _SOURCES, reads_only=True)
             self._sources = {*_MEMBERS.decode(stored)} if stored else set()
-        gaps, sources, now = list[RecordGap](), self._sources, trio.current_time()
-        before = {*sources}
+        found, sources, now = dict[str, FileCoverage](), self._sources, trio.current_time()
+        # A hospital can take its first export without a restart, so those of the patient are always asked.
+        before, unasked = {*sources}, self._without_source - self._hospitals_of(patient)
 
         async def ask(member: str) -> None:
-            lacks = await self._lacks_at(member, patient, sources)
-            gaps.extend(_shown(member, each) for each in lacks)
+            found[member] = await self._coverage_at(member, patient, question, sources)
+            while found[member].is_rereading and trio.current_time() < now + REREAD_S:
+                found[member] = await self._coverage_at(member, patient, replace(question, is_export=False), sources)
 
         async with trio.open_nursery() as nursery:
             for member in MEMBER_NAMES.get(self._context.state):
-                if self._skipped_until.get(member, now) <= now:
+                if member not in unasked and self._skipped_until.get(member, now) <= now:
                     nursery.start_soon(ask, member)
         if sources != before:
             try:
                 await in_thread(self._data_keys.keep_known, _SOURCES, encode(sorted(sources)))
             except VaultError as error:
                 log.warning("cannot store which members have a source: %s", error)
-        return sorted(gaps, key=lambda each: each.member)
+        return _completeness(found)
 
-    async def _lacks_at(self, member: str, patient: bytes, sources: set[str]) -> tuple[Lack, ...]:
+    async def _coverage_at(self, member: str, patient: bytes, question: Question, sources: set[str]) -> FileCoverage:
         context = self._context
         if member == context.member:
-            return await self.own(patient) if self.own else ()
-        answer = await self._ask(member, GapRequest(patient, context.ledger.head.height))
+            return (await self.own(patient, question) if self.own else None) or FileCoverage()
+        answer = await self._ask(member, GapRequest(patient, context.ledger.head.height, question))
         if answer is None:
             if member in sources and member in self._hospitals_of(patient):
-                return _ANYTHING
+                return _UNREACHABLE
             self._skipped_until[member] = trio.current_time() + (0 if member in sources else SILENCE_S)
-            return ()
-        if not answer.has_source:
+            return FileCoverage()
+        if answer.coverage is None:
             sources.discard(member)
-            self._skipped_until[member] = math.inf
-            return ()
+            self._without_source.add(member)
+            return FileCoverage()
         sources.add(member)
+        self._without_source.discard(member)
         with trio.move_on_after(REQUEST_TIMEOUT_S):
             if await context.catch_up(answer.height):
-                return answer.lacks
-        return (Lack("copying", ()),) if member in self._hospitals_of(patient) else answer.lacks
+                return answer.coverage
+        if member in self._hospitals_of(patient):
+            return FileCoverage(lacks=(Lack("copying", ()),))
+        return FileCoverage(lacks=answer.coverage.lacks)
 
     async def _ask(self, member: str, request: GapRequest) -> GapAnswer | None:
-        """Return a member's answer, in the form of its release."""
+        """Return a member's answer, also if it runs release 0.6.0."""
         peers, deadline = self._context.peers, trio.current_time() + REQUEST_TIMEOUT_S
         if answer := await GAPS_SERVICE.ask(peers, member, request):
             return answer
-        left_s = deadline - trio.current_time()
-        first = await FIRST_GAPS_SERVICE.ask(peers, member, request, left_s) if left_s > 0 else None
+        left_s, asked = deadline - trio.current_time(), FirstGapRequest(request.patient, request.height)
+        first = await FIRST_GAPS_SERVICE.ask(peers, member, asked, left_s) if left_s > 0 else None
         if first is None:
             return None
-        return GapAnswer(first.has_source, first.height, tuple(Lack(each.cause, each.kinds) for each in first.lacks))
+        coverage = FileCoverage(lacks=tuple(Lack(each.cause, each.kinds) for each in first.lacks))
+        return GapAnswer(first.height, coverage if first.has_source else None)
 
     def _hospitals_of(self, patient: bytes) -> set[str]:
         """Return the members that the ledger connects with a patient."""
@@ -155,37 +182,49 @@ class Gaps:
         )
 
     @GAPS_SERVICE.handler
-    async def on_request(self, _peer: str, request: GapRequest) -> GapAnswer:
+    async def on_request(self, peer: str, request: GapRequest) -> GapAnswer:
         """Answer any member. Nothing is said of a patient unless the ledger lets somebody read their file."""
-        return await self._answer(request)
-
-    async def _answer(self, request: GapRequest) -> GapAnswer:
-        if self.own is None:
-            return GapAnswer(has_source=False, height=0, lacks=())
-        is_current, lacks = False, _ANYTHING
-        # Without the asker's blocks, this node may not know of the emergency yet.
-        with trio.move_on_after(REQUEST_TIMEOUT_S / 2):
-            is_current = await self._context.catch_up(request.height)
-        try:
-            if is_current or self._context.member not in self._hospitals_of(request.patient):
-                lacks = await self.own(request.patient)
-        except VaultError as error:
-            log.error("cannot tell what a patient's file lacks: %s", error)
-        return GapAnswer(has_source=True, height=self._context.ledger.head.height, lacks=lacks)
+        return await self._answer(peer, request)
 
     @FIRST_GAPS_SERVICE.handler
-    async def on_first_request(self, _peer: str, request: GapRequest) -> FirstGapAnswer:
+    async def on_first_request(self, peer: str, request: FirstGapRequest) -> FirstGapAnswer:
         """Answer a member with release 0.6.0."""
-        answer = await self._answer(request)
-        return FirstGapAnswer(answer.has_source, answer.height, tuple(map(_as_first, answer.lacks)))
+        answer = await self._answer(peer, GapRequest(request.patient, request.height, Question(fresh=FRESH_KINDS)))
+        lacks = answer.coverage.lacks if answer.coverage else ()
+        return FirstGapAnswer(answer.coverage is not None, answer.height, tuple(map(_as_first, lacks)))
+
+    async def _answer(self, peer: str, request: GapRequest) -> GapAnswer:
+        if self.own is None:
+            return GapAnswer(0, None)
+        context, patient, is_current = self._context, request.patient, False
+        # Without the asker's blocks, this node may not know of the emergency yet.
+        with trio.move_on_after(REQUEST_TIMEOUT_S / 2):
+            is_current = await context.catch_up(request.height)
+        person, is_concerned = PEOPLE.get(context.state, patient), context.member in self._hospitals_of(patient)
+        # Attack: a member claims that a patient looks, so that her file is copied and its categories are on the ledger.
+        is_believed = person is not None and acts_for(peer, person.member, context.state)
+        question = request.question if is_believed else Question(fresh=request.question.fresh)
+        try:
+            coverage = await self.own(patient, question) if is_current or not is_concerned else _UNREACHABLE
+        except VaultError as error:
+            log.error("cannot tell what a patient's file lacks: %s", error)
+            coverage = _UNREACHABLE
+        if coverage == FileCoverage() and is_concerned and question != request.question:
+            coverage = FileCoverage(lacks=(Lack("not_copied", ()),))
+        return GapAnswer(context.ledger.head.height, coverage)
+
+
+def _completeness(found: dict[str, FileCoverage]) -> Completeness:
+    members = sorted(found)
+    copies = [
+        EhrCopy(member=member, as_of={kind: show_time_ms(time_ms) for kind, time_ms in found[member].read_ms})
+        for member in members
+        if found[member].read_ms
+    ]
+    return Completeness([shown_gap(member, each) for member in members for each in found[member].lacks], copies)
 
 
 def _as_first(lack: Lack) -> FirstLack:
     if lack.cause == "copying":
         return FirstLack("copying", lack.kinds)
     return FirstLack("unreachable" if lack.cause in ("unreachable", "outdated") else "refused", lack.kinds)
-
-
-def _shown(member: str, lack: Lack) -> RecordGap:
-    as_of = show_time_ms(lack.as_of_ms) if lack.as_of_ms else None
-    return RecordGap(member=member, cause=lack.cause, types=[*lack.kinds], as_of=as_of)

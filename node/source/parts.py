@@ -10,21 +10,19 @@ from node.people.patient_names import PatientSearch
 from node.people.unclaimed import Registrar
 from node.records.filing import FilingParts
 from node.source.admissions import Admissions, ProblemExpiry
+from node.source.coverage import Coverage
 from node.source.directory import Directory
 from node.source.ehr import Ehr, wait
 from node.source.exports import Exports
 from node.source.followers import FirstFacts, Refreshes, WholeFiles
 from node.source.gaps import Gaps
 from node.source.intake import Intake
-from node.source.lacks import Lack, lack_of, lacks_by_problems
 from node.source.merges import Merges
 from node.source.mllp import Listener
 from node.source.progress import HOSPITAL, Problem, ProgressStore
 from node.source.pulls import Pulls
 from node.source.targets import Targets
 
-STALE_PERIODS = 2
-"""After so many periods of ``refresh_minutes`` without a comparison, searches call a file incomplete."""
 LATE_S = 900.0
 
 
@@ -62,29 +60,18 @@ class Source:
         self.files = WholeFiles(context, data_keys, pulls)
         self.first = FirstFacts(context, pulls, self.files)
         self.refreshes = Refreshes(context, pulls, progress, ehr, system)
+        self.coverage = Coverage(context, settings, ehr, pulls, progress, self.first, self.files)
         self.upkeep = ProblemExpiry(context, progress, numbers)
         self._copying: list[Follower[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
         self.followers: list[Follower[Any]] = [*self._copying, *([self.upkeep] if system else ())]
+        self.followers += [self.coverage.rereads] if settings.fhir else []
         self.exports = Exports(ehr, system, data_keys, numbers, registrar, intake, pulls)
         self.admissions = Admissions(context, settings, system, numbers, registrar, pulls, merges, progress, self._want)
         self.listener = Listener(settings.mllp_senders, self.admissions.answer, self.admissions.report)
         if settings.fhir:
-            gaps.own = self.lacks
+            gaps.own = self.coverage.of
             if registrar.is_on:
                 search.look_up = Directory(context, ehr, system, search.names, registrar.objections).look_up
-
-    async def lacks(self, patient: bytes) -> tuple[Lack, ...]:
-        """Return what a file lacks, and have it copied first. So a consent that is older than the source counts."""
-        due = await self.pulls.due(patient, periods=STALE_PERIODS)
-        if due is None:
-            return ()
-        if due and patient not in self.pulls.failures:
-            self.files.turns.urgent.add(patient)
-            self.first.want(patient)
-        progress = await self.progress.of(patient)
-        is_failing = bool(self.ehr.outage) or patient in self.pulls.failures
-        waiting = lack_of("unreachable" if is_failing else "copying", due, progress)
-        return (*waiting, *lacks_by_problems(progress.problems))
 
     async def request(self, patient: bytes, answers: dict[str, str]) -> None:
         """Have a whole file compared now, whether or not anybody may read it. ``answers`` settle its questions."""

@@ -27,7 +27,7 @@ from node.records.labels import LabelKeyError
 from node.source.ehr import GONE, NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, by_identifier
 from node.source.intake import NOT_PERMITTED, Intake, Tally, Target, digest_of
 from node.source.merges import Merges
-from node.source.occasions import may_add, newest_occasion
+from node.source.occasions import Occasions, Since, may_add, outdated
 from node.source.patients import EhrPerson, IdentityError, find_candidates
 from node.source.progress import STAY_UNREAD, WHOLE_FILE, ProgressStore, Reading
 from node.source.searches import search_kind
@@ -81,6 +81,7 @@ class Pulls:
             *dict.fromkeys((*(each for each in (*FIRST_KINDS, STAYS[0], *RESULTS) if each in stated), *stated))
         ]
         """The types that are searched, in their order."""
+        self.occasions = Occasions(context, self.kinds)
         self.failures: dict[bytes, str] = {}
         """Why the last pull of a patient has failed."""
 
@@ -90,18 +91,17 @@ class Pulls:
             return NOT_PERMITTED
         return "registration.objected" if await self._registrar.has_objected(patient) else ""
 
-    async def due(self, patient: bytes, *, periods: int = 1) -> list[str] | None:
-        """Return the types to search now. Return None if the file is not kept in step.
+    async def wanted(self, patient: bytes, *, with_demands: bool = True) -> dict[str, Since]:
+        """Return the types that somebody may read, and this hospital may copy. See ``Occasions``."""
+        is_requested = (await self._progress.of(patient)).is_requested
+        found = self.occasions.of(patient, is_requested=is_requested, with_demands=with_demands)
+        return found if found and await self.numbers_of(patient) and not await self.obstacle(patient) else {}
 
-        A type is also due if it was last searched some ``periods`` of ``refresh_minutes`` ago.
-        """
-        now_ms, progress = self._context.wall_ms(), await self._progress.of(patient)
-        height = newest_occasion(self._context.state, patient, now_ms)
-        if (height is None and not progress.is_requested) or not await self.numbers_of(patient):
+    async def due(self, patient: bytes) -> list[str] | None:
+        """Return the types to search now. Return None if the file is not kept in step."""
+        if not (wanted := self.occasions.with_rereads(patient, await self.wanted(patient))):
             return None
-        if await self.obstacle(patient):
-            return None
-        return progress.outdated(self.kinds, height or 0, self.fresh_since_ms(periods))
+        return outdated(self.kinds, wanted, await self._progress.of(patient), self.fresh_since_ms())
 
     def fresh_since_ms(self, periods: int = 1) -> int:
         """Return the time some ``periods`` of ``refresh_minutes`` ago."""

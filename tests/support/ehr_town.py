@@ -39,13 +39,13 @@ class Town:
         return self.north.source
 
     def start(self, *, registers: bool = False, **settings: Any) -> None:
-        """Start north again from its files, with some settings of its source."""
+        """Start north again from its files, with some settings of its source. Reads seldom ask the EHR again."""
         old = self.north
         gone = [old.wholes, old.deposits.registrations, *old.source.followers]
         self.chain.followers[:] = [each for each in self.chain.followers if each not in gone]
         self.north = north = MemberNode("north", old.folder, self.chain)
         north.registrar.is_on = registers
-        source = SourceSettings(**({"fhir": self.ehr.base} | settings))
+        source = SourceSettings(**({"fhir": self.ehr.base, "fresh_seconds": 3600} | settings))
         config = Config(name="north", listen=(), patient_number_system=SYSTEM, source=source)
         north.source = north.new_source(config, sleep=self.pauses.append)
         self.chain.followers += north.source.followers

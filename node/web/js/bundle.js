@@ -10,6 +10,10 @@ const RECORD = 'urn:caretrace:record:';
 const CONTENT = 'urn:caretrace:content:';
 const RECEIPT = 'urn:caretrace:receipt:';
 const KEY = 'urn:caretrace:commitment-key';
+const GAP = 'urn:caretrace:gap';
+const SUBSETTED = { system: 'http://terminology.hl7.org/CodeSystem/v3-ObservationValue', code: 'SUBSETTED' };
+
+/** @typedef {{ member: string, cause: string, types: string[], as_of?: string | null, records?: string[] }} Gap */
 
 const binary = (fullUrl, contentType, bytes) => (
   { fullUrl, resource: { resourceType: 'Binary', contentType, data: base64(bytes) } });
@@ -34,11 +38,20 @@ function entriesOf({ record, content, registered, commitmentKey, hospital }) {
   ];
 }
 
-export function bundleOf(patient, records) {
+/** @param {Gap} gap */
+const extensionOf = ({ member, cause, types, as_of: asOf, records = [] }) => ({
+  url: GAP,
+  extension: [{ url: 'member', valueString: member }, { url: 'cause', valueCode: cause }, ...types.map((type) => ({ url: 'type', valueCode: type })),
+    ...asOf ? [{ url: 'asOf', valueInstant: asOf }] : [], ...records.map((record) => ({ url: 'record', valueString: record }))],
+});
+
+/** The `gaps` are in `meta`, because every entry must have a proof. */
+export function bundleOf(patient, records, gaps = []) {
   // Records that were registered together have one receipt, and a Bundle has no name twice.
   const entries = new Map(records.flatMap(entriesOf).map((entry) => [entry.fullUrl, entry]));
   return {
-    resourceType: 'Bundle', type: 'collection', timestamp: new Date().toISOString(),
+    resourceType: 'Bundle', ...gaps.length > 0 && { meta: { extension: gaps.map(extensionOf), tag: [SUBSETTED] } },
+    type: 'collection', timestamp: new Date().toISOString(),
     identifier: { system: 'urn:ietf:rfc:3986', value: patient }, entry: [...entries.values()],
   };
 }

@@ -1,19 +1,37 @@
-// Says that a file still lacks records of a hospital's EHR, and asks again until they have arrived.
+// Says what a list of records lacks and how old the hospitals' copies are, and asks again until the rest has arrived.
 import { get } from '../js/node.js';
-import { hasWords, time, words } from '../words/words.js';
-import { h } from './view.js';
+import { hasWords, listed, time, words } from '../words/words.js';
+import { h, present } from './view.js';
 
-const COPYING_MS = 1000;
-const UNREACHABLE_MS = 5000;
-/** The causes of gaps that end by themselves. */
-const PASSING = ['copying', 'outdated', 'unreachable'];
+/** How long to wait before asking again, for each cause that ends by itself. */
+const AGAIN_MS = new Map([['copying', 1000], ['outdated', 1000], ['unreachable', 5000]]);
+/** The types that a hospital asks its own system for again when somebody reads them. */
+const FRESH_TYPES = ['AllergyIntolerance', 'MedicationRequest', 'MedicationStatement'];
+/** The kind of records by which a reader knows a FHIR type. */
+const KINDS = new Map(Object.entries({
+  allergy: ['AllergyIntolerance'],
+  condition: ['Condition'],
+  medication: ['MedicationAdministration', 'MedicationRequest', 'MedicationStatement'],
+  laboratory: ['DiagnosticReport', 'Observation'],
+  'vital-signs': ['Observation'],
+  imaging: ['DiagnosticReport'],
+  procedure: ['Procedure'],
+  immunization: ['Immunization'],
+  note: ['Encounter'],
+  document: ['DocumentReference'],
+  device: ['Device'],
+}));
 
-/** @typedef {{ member: string, cause: string, types: string[], as_of?: string | null, records?: string[] }} Gap */
-/** @typedef {{ kinds: { category: string, count: number }[], incomplete?: Gap[] }} Overview */
+/** @typedef {import('../js/bundle.js').Gap} Gap */
+/** @typedef {{ member: string, as_of: Record<string, string> }} EhrCopy */
+/** @typedef {{ kinds: { category: string, count: number }[], newest?: string, incomplete?: Gap[], ehr_copies?: EhrCopy[] }} Overview */
 /** @typedef {{ me: object, names: { hospital: (member: string) => string } }} Here */
 
-/** @type {(overview: Overview) => string} */
-const countsOf = ({ kinds }) => kinds.map(({ category, count }) => `${category} ${count}`).join();
+/**
+ * Ask how many records a file has, and what it lacks. A patient's own question makes her hospital copy her file.
+ * @type {(here: Here, patient: string, more?: object) => Promise<Overview>}
+ */
+export const overviewOf = ({ me }, patient, more = {}) => get(me, '/v1/records', { patient, overview: 'counts', ...more });
 
 /**
  * Tell whether a gap may hide resources of a FHIR type.
@@ -22,23 +40,49 @@ const countsOf = ({ kinds }) => kinds.map(({ category, count }) => `${category} 
 export const concerns = ({ types }, type) => !types.length || types.includes(type);
 
 /**
+ * The sentence that names the kinds of a gap. There is none while they change each second, or if one has no name.
+ * @param {Gap} gap
+ */
+function kindsLine({ cause, types }) {
+  const kinds = [...KINDS].filter(([, own]) => own.some((type) => types.includes(type)));
+  const isNamed = types.length > 0 && types.every((type) => kinds.some(([, own]) => own.includes(type)));
+  return cause !== 'copying' && isNamed && words('gap.kinds', { kinds: listed(kinds.map(([kind]) => words(`kind.${kind}`))) });
+}
+
+/**
  * Return a paragraph for each gap, also for one whose cause this release does not know.
  * @type {(here: Here, gaps: Gap[]) => Node[]}
  */
 export const gapLines = ({ names }, gaps) => gaps.map((gap) => h('p', {},
-  words(hasWords(`gap.${gap.cause}`) ? `gap.${gap.cause}` : 'gap.unknown', { hospital: names.hospital(gap.member) }),
-  gap.as_of && [' ', words('gap.asOf', { time: time(gap.as_of) })],
+  [words(hasWords(`gap.${gap.cause}`) ? `gap.${gap.cause}` : 'gap.unknown', { hospital: names.hospital(gap.member) }),
+    kindsLine(gap), gap.as_of && words('gap.asOf', { time: time(gap.as_of) })].filter(Boolean).join(' '),
   concerns(gap, 'AllergyIntolerance') && [' ', h('strong', {}, words('gap.allergies'))]));
 
 /**
- * Return the warning above a patient's records. It is hidden while nothing is missing.
+ * Return a paragraph for each hospital that copies from its own system, with the time at which it last asked it.
+ * @type {(here: Here, copies: EhrCopy[]) => Node[]}
+ */
+const ageLines = ({ names }, copies) => copies.map(({ member, as_of: times }) => {
+  const [fresh, other] = [true, false].map((isFresh) =>
+    Object.entries(times).filter(([type]) => FRESH_TYPES.includes(type) === isFresh).map(([, at]) => at).sort()[0]);
+  const key = fresh && other && time(fresh) !== time(other) ? 'gap.askedTwice' : 'gap.asked';
+  return h('p', { class: 'soft' }, words(key, { hospital: names.hospital(member), time: time(other ?? fresh), fresh: fresh && time(fresh) }));
+});
+
+/** @type {(overview: Overview) => string} */
+const contentsOf = ({ kinds, newest }) => [newest, ...kinds.map(({ category, count }) => `${category} ${count}`)].join();
+
+/**
+ * Return the warning above a patient's records, and the age of the copies. Each is hidden while it has nothing to say.
  * @param {Here} here
  * @param {string} patient
  * @param {Overview} first the overview that the page shows
  * @param {(overview: Overview, hasMore: boolean) => void} onRecords called when records have arrived, or none are left to come
+ * @returns {HTMLElement[]}
  */
 export function gapWarning(here, patient, first, onRecords) {
   const place = h('div', { class: 'card alarm tight part', id: 'gaps', role: 'alert' });
+  const ages = h('div', { class: 'tight', id: 'ehr-copies' });
   let shown = '';
 
   /** @param {Overview} overview */
@@ -50,8 +94,10 @@ export function gapWarning(here, patient, first, onRecords) {
     if (text !== shown) place.replaceChildren(...lines);
     shown = text;
     place.hidden = !gaps.length;
-    const causes = gaps.map(({ cause }) => cause);
-    if (causes.some((each) => PASSING.includes(each))) setTimeout(() => again(overview), causes.includes('copying') ? COPYING_MS : UNREACHABLE_MS);
+    ages.replaceChildren(...ageLines(here, overview.ehr_copies ?? []));
+    ages.hidden = !overview.ehr_copies;
+    const waitMs = Math.min(...gaps.map(({ cause }) => AGAIN_MS.get(cause) ?? Infinity));
+    if (waitMs < Infinity) setTimeout(() => again(overview), waitMs);
   }
 
   /** @param {Overview} before */
@@ -60,17 +106,38 @@ export function gapWarning(here, patient, first, onRecords) {
     /** @type {Overview} */
     let overview;
     try {
-      overview = await get(here.me, '/v1/records', { patient, overview: 'counts' });
+      overview = await overviewOf(here, patient);
     } catch {
       // The warning stays, and says what to do.
       place.append(h('p', {}, words('gap.reload')));
       return;
     }
     show(overview);
-    const hasMore = countsOf(overview) !== countsOf(before);
+    const hasMore = contentsOf(overview) !== contentsOf(before);
     if (hasMore || place.hidden) onRecords(overview, hasMore);
   }
 
   show(first);
-  return place;
+  return [place, ages];
+}
+
+/**
+ * Return a file's records below their warning. Those that arrive appear by themselves until the reader opens any.
+ * @param {Here} here
+ * @param {string} patient
+ * @param {Overview} first
+ * @param {(overview: Overview) => unknown[]} draw returns the records of an overview
+ * @returns {HTMLElement[]}
+ */
+export function arrivingRecords(here, patient, first, draw) {
+  const records = h('div', { class: 'stack' }, draw(first));
+  const more = h('button', { class: 'main no-print', id: 'arrived' }, words('gap.arrived'));
+  let isInUse = false;
+  records.addEventListener('click', () => { isInUse = true; });
+  const warning = gapWarning(here, patient, first, (overview, hasMore) => {
+    more.onclick = () => records.replaceChildren(...present(draw(overview)));
+    if (!isInUse) more.onclick();
+    else if (hasMore) records.prepend(more);
+  });
+  return [...warning, records];
 }

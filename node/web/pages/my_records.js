@@ -1,6 +1,7 @@
 // A patient's own records.
 import { words } from '../words/words.js';
 import { Chart } from './chart/chart.js';
+import { arrivingRecords, overviewOf } from './gaps.js';
 import { RecordFile } from './record_list.js';
 import { ask, h, lead, nothing } from './view.js';
 
@@ -9,19 +10,25 @@ export const ownPurpose = ({ me, patient }) => async (batch) => [[batch, patient
 
 export async function show(here) {
   const { names, patient } = here;
-  const [file] = await Promise.all([RecordFile.of(here, patient, ownPurpose(here)), names.lookPatients([patient])]);
-  const { custodians: keepers, has_copies: hasCopies } = file.overview;
+  const [overview] = await Promise.all([overviewOf(here, patient), names.lookPatients([patient])]);
+  return [
+    h('h1', {}, words('page.records')), names.hasPatient(patient) && h('p', { id: 'whose', 'data-on-each-sheet': true }, names.patient(patient)),
+    lead(words('records.lead')), ...arrivingRecords(here, patient, overview, (current) => records(here, current)),
+  ];
+}
+
+function records(here, overview) {
+  const { names, patient } = here;
+  const { custodians: keepers, has_copies: hasCopies } = overview;
+  if (!keepers.length) return [!overview.incomplete && nothing(words('records.none'))];
+  const file = new RecordFile(here, patient, ownPurpose(here), overview);
   const chart = file.kinds.length > 0 && new Chart(file, { isPlain: true });
   if (chart) chart.resume();
   const wrong = () => ask(words('records.wrongTitle'), keepers.map((member) => h('div', { class: 'tight' },
     h('p', {}, words('records.wrongHint', { hospital: names.hospital(member) })),
     h('p', {}, names.contact(member) ?? words('wrong.noContact')))));
-  return [
-    h('h1', {}, words('page.records')), names.hasPatient(patient) && h('p', { id: 'whose', 'data-on-each-sheet': true }, names.patient(patient)),
-    lead(words('records.lead')), keepers.length === 0 && nothing(words('records.none')),
-    h('div', { class: 'stack' }, chart && chart.place,
-      keepers.length > 0 && h('div', { class: 'row' }, h('a', { class: 'button', href: '#take' }, words('page.take')),
-        hasCopies && h('a', { class: 'button', href: '#copies' }, words('page.copies')),
-        h('button', { class: 'plain', onclick: wrong }, words('records.wrong')))),
-  ];
+  return [chart && chart.place,
+    h('div', { class: 'row' }, h('a', { class: 'button', href: '#take' }, words('page.take')),
+      hasCopies && h('a', { class: 'button', href: '#copies' }, words('page.copies')),
+      h('button', { class: 'plain', onclick: wrong }, words('records.wrong')))];
 }

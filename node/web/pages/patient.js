@@ -8,7 +8,7 @@ import { day, time, words } from '../words/words.js';
 import { details } from './chart/banner.js';
 import { Chart } from './chart/chart.js';
 import { codeField, didIn } from './codes.js';
-import { gapWarning } from './gaps.js';
+import { arrivingRecords } from './gaps.js';
 import { naming } from './naming.js';
 import { RecordFile } from './record_list.js';
 import { searchForm } from './search.js';
@@ -99,12 +99,11 @@ async function recordsOf(here, patient) {
       h('h2', {}, words('patient.notLetIn')), question), offer)];
   }
   if (!emergency && !me.mayNotOpenEmergency) access.prepend(h('a', { class: 'no-print', id: 'break-glass', href: glass }, words('banner.breakGlass')));
-  const [warning, records] = recordsPlace(file, warnings, justOpened.delete(patient));
+  const records = recordsPlace(file, warnings, justOpened.delete(patient));
   return [
     heading(),
     emergency && otherFiles(here, emergency, cases),
-    warning,
-    records,
+    ...records,
   ];
 }
 
@@ -129,31 +128,19 @@ function missingName(here, patient, title, silent) {
   return note;
 }
 
-/** A file's records, and the warning that some are still to come. They appear by themselves until the reader opens any. */
-function recordsPlace(first, warnings, isEmergency) {
-  const { here, patient, purposeOf } = first;
-  const records = h('div', { class: 'stack' });
-  const more = h('button', { class: 'main no-print', id: 'arrived' }, words('gap.arrived'));
-  let isInUse = false;
-  records.addEventListener('click', () => { isInUse = true; });
-  function fill(file) {
+/** A file's records, below the warning that some are missing. */
+function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, isEmergency) {
+  return arrivingRecords(here, patient, first, (overview) => {
+    const file = new RecordFile(here, patient, purposeOf, overview);
     const chart = file.kinds.length > 0 && new Chart(file);
-    const none = !file.overview.incomplete && nothing(words('patient.nothing'));
-    records.replaceChildren(...present([chart ? chart.place : none]));
     warnings.replaceChildren(...present([chart && chart.warnings]));
-    if (!chart) return;
+    if (!chart) return [!overview.incomplete && nothing(words('patient.nothing'))];
     // While a hospital copies, other records are the newest each second. To open them each time would read the whole file.
     if (!isEmergency) chart.resume();
-    else if (file.overview.incomplete?.some(({ cause }) => cause === 'copying')) chart.openAllergies();
+    else if (overview.incomplete?.some(({ cause }) => cause === 'copying')) chart.openAllergies();
     else chart.open();
-  }
-  fill(first);
-  const warning = gapWarning(here, patient, first.overview, (overview, hasMore) => {
-    more.onclick = () => fill(new RecordFile(here, patient, purposeOf, overview));
-    if (!isInUse) more.onclick();
-    else if (hasMore) records.prepend(more);
+    return [chart.place];
   });
-  return [warning, records];
 }
 
 /** The patient's linked files, which an emergency does not open. They are added when known: allergies must not wait. */

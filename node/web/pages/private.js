@@ -6,16 +6,18 @@ import { keeperOf, labelsByTag, placeholder, withTags } from '../js/labels.js';
 import { commit, endExclusion, provision } from '../js/ledger.js';
 import { get, getAll } from '../js/node.js';
 import { stated, words } from '../words/words.js';
+import { gapWarning } from './gaps.js';
 import { counted, isStanding } from './names.js';
 import { whose } from './provisions.js';
 import { html, omitted, stateful } from './template.js';
 import { recordsOf, stateOf, TOPICS } from './topics.js';
-import { doing, h, present, say } from './view.js';
+import { doing, h, present, say, troubleWords } from './view.js';
 
 /**
  * @typedef {import('./topics.js').Topic} Topic
  * @typedef {{ record: string, custodian: string, category: string, topics: string[] }} SensitiveRecord
- * @typedef {{ consents: any[], asking: string }} State `asking` is the id of the button that waits for a confirmation.
+ * @typedef {{ records: SensitiveRecord[], not_covered: string[], incomplete?: import('./gaps.js').Gap[] }} Preview
+ * @typedef {{ consents: any[], preview: Preview | null, asking: string }} State `asking` is the id of the button that waits for a confirmation.
  * @typedef {{ here: any, records: SensitiveRecord[] | null, state: State, update: (changes: Partial<State>) => void }} Page
  */
 
@@ -28,20 +30,17 @@ export async function show(here) {
   const [{ member: keeper }, { protocol }] = await Promise.all([keeperOf(here), get(me, '/v1/status')]);
   const isOwnHospital = keeper === here.hospitals.member;
   const [consents, preview] = await Promise.all([consentsOf(here),
-    isOwnHospital && here.offers('records') ? get(me, '/v1/sensitive-records', { patient }) : null]);
+    isOwnHospital && here.offers('records') ? previewOf(here) : null]);
   const unnamed = consents.filter((each) => each.provision.tags.length > 0 && !each.provision.labels.length);
   const hospital = names.hospital(keeper);
   const limits = (/** @type {string[]} */ keys) => html`<ul class="dots tight">${keys.map((key) => html`<li>${words(`private.limit.${key}`, { hospital })}</li>`)}</ul>`;
-  const records = preview?.records.length ? preview.records : null;
   return html`<h1>${words('page.private')}</h1>
     <p class="lead">${words('private.lead')}</p>
     <div class="stack">
       ${patient === me.did ? omitted : html`<p>${whose(here, patient)}</p>`}
       ${preview?.not_covered.length ? alarm(words('private.notCovered', { hospitals: names.hospitals(preview.not_covered) })) : omitted}
       ${unnamed.length ? alarm(words('private.unnamed')) : omitted}
-      ${preview ? html`<p class="soft">${words(records ? 'private.noDiagnosis' : 'private.nothingFound')}</p>` : omitted}
-      ${stateful({ consents, asking: '' }, (state, update) =>
-    html`<ul class="card topics">${TOPICS.map((topic) => row({ here, records, state, update }, topic))}</ul>`)}
+      ${topicList(here, { consents, preview, asking: '' })}
       ${isOwnHospital ? omitted : html`<p class="soft" id="no-preview">${words('private.previewElsewhere', { hospital })}</p>`}
     </div>
     <section class="card tight part" id="limits">
@@ -50,6 +49,28 @@ export async function show(here) {
       <details><summary>${words('private.moreLimits')}</summary>${limits(['others', 'visible', 'helpers', 'earlier'])}</details>
     </section>
     <p class="part"><a href="#allowed">${words('private.back')}</a></p>`;
+}
+
+/** @type {(here: any) => Promise<Preview>} */
+const previewOf = ({ me, patient }) => get(me, '/v1/sensitive-records', { patient });
+
+/**
+ * The switches, with the records that each would shut. Records that a hospital is still copying are added.
+ * @param {any} here
+ * @param {State} first
+ */
+function topicList(here, first) {
+  /** @type {Node[] | undefined} */
+  let warning;
+  return stateful(first, (state, update) => {
+    const { preview } = state;
+    const again = () => previewOf(here).then((current) => update({ preview: current }), (error) => say(troubleWords(error), true));
+    warning ??= preview?.incomplete ? gapWarning(here, here.patient, { kinds: [], incomplete: preview.incomplete }, again) : [];
+    const records = preview?.records.length ? preview.records : null;
+    const note = records ? 'private.noDiagnosis' : preview && !preview.incomplete && 'private.nothingFound';
+    return html`<div class="stack">${warning}${note ? html`<p class="soft">${words(note)}</p>` : omitted}
+      <ul class="card topics">${TOPICS.map((topic) => row({ here, records, state, update }, topic))}</ul></div>`;
+  });
 }
 
 /** @param {string} text */
@@ -160,7 +181,7 @@ function row(page, topic) {
         <span>${words('private.emergency')}<small>${words(isInEmergencies ? 'private.emergencyShut' : 'private.emergencyOpen')}</small></span>
       </button>
       ${confirmation(page, emergencyId, words('private.emergencyQuestion'), words('private.emergencySure'), setting(page, topic, 'always'))}` : omitted}
-    ${records?.length ? preview(page.here, records) : records ? html`<p class="soft count">${words('private.noRecords')}</p>` : omitted}
+    ${records?.length ? preview(page.here, records) : records && !page.state.preview?.incomplete ? html`<p class="soft count">${words('private.noRecords')}</p>` : omitted}
   </li>`;
 }
 

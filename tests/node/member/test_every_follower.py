@@ -60,6 +60,7 @@ OWN_TESTS = {
     "source_files": "test_a_node_that_was_stopped_copies_the_files_of_the_consents_that_it_has_missed",
     "source_first": "test_an_emergency_gets_allergies_while_other_files_hang",
     "source_refresh": "test_a_file_is_kept_in_step_until_nobody_may_read_it",
+    "source_reread": "test_if_the_ehr_is_slow_the_reader_gets_the_copy_and_its_age_and_the_next_one_the_answer",
     "source_problems": "test_a_merge_of_two_files_waits_for_a_person",
     # These need a whole home with its backups.
     "adoptions": "test_an_adoption_goes_on_after_each_interruption",

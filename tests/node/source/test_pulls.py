@@ -59,7 +59,7 @@ async def exclude(town, label):
 async def test_nothing_is_copied_before_a_consent_and_searches_are_incomplete_until_the_file_is_here(town):
     town.ehr.put(PENICILLIN, *(entry("Observation", f"o{each}", f"Test {each}") for each in range(7)))
     await town.settle()
-    assert (searched(town), await town.south.gaps.find(PIA.key)) == ([], [])
+    assert (searched(town), (await town.south.gaps.find(PIA.key)).gaps) == ([], [])
 
     town.grant()
     assert await town.search(ALLERGY) == ([], ["source.copying"])
@@ -161,7 +161,7 @@ async def test_another_hospital_s_patient_is_copied_only_as_far_as_they_permit_a
     grant(FOR_SOUTH)
     await town.settle()
     # A gap would tell that north knows this patient.
-    assert (searched(town), await town.south.gaps.find(MAX.key)) == ([], [])
+    assert (searched(town), (await town.south.gaps.find(MAX.key)).gaps) == ([], [])
 
     adding = {"members": ("north",), "actions": ("correct",), "purposes": ("TREAT",)}
     grant(Provision(effect="permit", categories=("allergy",), **adding))
@@ -383,7 +383,7 @@ async def test_a_hospital_with_a_source_that_does_not_answer_makes_a_search_inco
     restarted = type(town.south.gaps)(town.south.context, town.south.data_keys)
 
     assert await town.search(ALLERGY) == ([], ["source.unreachable"])
-    assert [(each.member, each.cause) for each in await restarted.find(PIA.key)] == [("north", "unreachable")]
+    assert [(each.member, each.cause) for each in (await restarted.find(PIA.key)).gaps] == [("north", "unreachable")]
 
 
 # --- Patients without a key -------------------------------------------------------------------------------------------

@@ -153,7 +153,9 @@ async def test_what_epic_withholds_is_a_gap_and_only_a_certain_deletion_withdraw
 
     found, codes = await town.search("Condition")
     assert (sorted(each["code"]["text"] for each in found), bool(codes)) == (["Asthma", "Hidden", "Sepsis"], True)
-    assert ("withheld", ["Condition"]) in [(each.cause, each.types) for each in await town.south.gaps.find(PIA.key)]
+    assert ("withheld", ["Condition"]) in [
+        (each.cause, each.types) for each in (await town.south.gaps.find(PIA.key)).gaps
+    ]
     details = [each.detail for _, each in await town.source.problems() if each.entry == "Condition"]
     assert "Client not authorized for Condition - encounter-diagnosis" in details[0]
 

@@ -1,0 +1,93 @@
+"""Lists a patient's records with what the list lacks, and waits for hospitals that are copying from their EHRs."""
+
+import time
+from collections.abc import Iterable
+from typing import NamedTuple
+
+import msgspec
+
+from caretrace.answers.gaps import EhrCopy, RecordGap
+from caretrace.answers.record import Record
+from caretrace.client.http import Json, part_of
+from caretrace.client.lookup import fetch_all
+from caretrace.client.session import Session
+
+POLL_S = 0.25
+_ARRIVING = ("copying", "outdated")
+"""The causes of gaps that a hospital is closing now."""
+
+
+class RecordList(list[Record]):
+    """A patient's records, the newest first.
+
+    Attributes:
+        incomplete: what the list lacks. It is empty if the list is complete.
+        ehr_copies: when the hospitals that copy from an EHR last asked it.
+    """
+
+    def __init__(self, records: Iterable[Record], incomplete: list[RecordGap], ehr_copies: list[EhrCopy]) -> None:
+        """Keep the records, and what the node has said about them."""
+        super().__init__(records)
+        self.incomplete, self.ehr_copies = incomplete, ehr_copies
+
+
+class Listing(NamedTuple):
+    """A node's list of records. ``is_withheld``: the patient hides some from the delegate who asks."""
+
+    records: list[Json]
+    gaps: list[RecordGap]
+    ehr_copies: list[EhrCopy]
+    is_withheld: bool
+
+    def notes(self) -> list[str]:
+        """Say what the list lacks."""
+        return ["Some records may be hidden from you."] * self.is_withheld + notes_on(self.gaps)
+
+
+def notes_on(gaps: Iterable[RecordGap]) -> list[str]:
+    """Return a sentence for each gap."""
+    return [f"The list is incomplete: {each.words()}." for each in gaps]
+
+
+def fields_of(gaps: list[RecordGap], ehr_copies: list[EhrCopy]) -> Json:
+    """Return the fields of a command's JSON that say what it lacks. Like the node, leave out empty ones."""
+    return {
+        name: msgspec.to_builtins(each) for name, each in (("incomplete", gaps), ("ehr_copies", ehr_copies)) if each
+    }
+
+
+def will_pass(gaps: Iterable[RecordGap]) -> bool:
+    """Tell whether a later try may get more."""
+    return any(each.cause in (*_ARRIVING, "unreachable") for each in gaps)
+
+
+def list_records(session: Session, patient: str, **query: object) -> Listing:
+    """Return all records of a DID. ``query`` has more arguments of the route."""
+    fields = fetch_all(session, "/v1/records", "records", "before", patient=patient, **query)
+    copies = part_of(fields, "ehr_copies", list[EhrCopy]) if fields.get("ehr_copies") else []
+    return Listing(part_of(fields, "records", list[Json]), _gaps_in(fields), copies, bool(fields.get("withheld")))
+
+
+def wait_for_ehrs(session: Session, patient: str, **query: object) -> list[RecordGap]:
+    """Begin an export: wait while hospitals copy the file from their EHRs. Return what is still missing.
+
+    The waiting ends if no further type arrives within the session's timeout.
+    """
+    asked = {"patient": patient, "limit": 1, **query}
+    gaps, seen = _gaps_in(session.node.get("/v1/records", Json, export="true", **asked)), set[bytes]()
+    deadline = time.monotonic()
+    while arriving := [(each.member, each.types) for each in gaps if each.cause in _ARRIVING]:
+        if (state := msgspec.json.encode(arriving)) not in seen:
+            if not seen:
+                session.feedback.note("waiting for hospitals that copy records from their own systems")
+            seen.add(state)
+            deadline = time.monotonic() + session.timeout_s
+        elif time.monotonic() > deadline:
+            break
+        time.sleep(POLL_S)
+        gaps = _gaps_in(session.node.get("/v1/records", Json, **asked))
+    return gaps
+
+
+def _gaps_in(fields: Json) -> list[RecordGap]:
+    return part_of(fields, "incomplete", list[RecordGap]) if fields.get("incomplete") else []

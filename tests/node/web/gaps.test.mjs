@@ -1,0 +1,73 @@
+// What the pages say while a file lacks records of a hospital's own system, and how they go on when those arrive.
+import assert from 'node:assert/strict';
+import test from 'node:test';
+import { drawn } from './document.mjs';
+
+const web = new URL('../../../node/web/', import.meta.url);
+const load = (name) => import(new URL(name, web));
+const { loadWords, loadWordsOf, time } = await load('words/words.js');
+const { bundleOf } = await load('js/bundle.js');
+const { arrivingRecords, gapLines } = await load('pages/gaps.js');
+const { Names } = await load('pages/names.js');
+await loadWords('en', true);
+await loadWordsOf('chart');
+
+const [EARLY, LATE] = ['2026-03-01T08:00:00.000Z', '2026-03-01T09:30:00.000Z'];
+const PIA = 'did:key:pia';
+const me = { kind: 'staff', member: 'north' };
+const here = { me, patient: PIA, hospitals: { member: 'north' }, opened: new Map(), names: Object.assign(new Names(me, []), { lookPatients: () => [] }) };
+const gap = (cause, types = [], more = {}) => ({ member: 'north', cause, types, ...more });
+const EMPTY = { kinds: [], custodians: [], records: [] };
+const answer = (overview) => { globalThis.fetch = async () => new Response(JSON.stringify(overview)); };
+
+test('a gap names its hospital, its kinds and the age of the copy, also if its cause is unknown', () => {
+  const [known, unknown] = gapLines(here, [gap('outdated', ['AllergyIntolerance'], { as_of: EARLY }), gap('of_the_future', ['Goal'])]);
+
+  assert.match(known.textContent, new RegExp(`North.* in time.*concerns: Allergies\\. Its copy is from ${time(EARLY)}\\. Allergies may be missing`));
+  assert.match(unknown.textContent, /^North.* has not given all records\. Ask that hospital\.$/);
+});
+
+test('a complete file says when its hospital last asked for allergies, and for the rest', () => {
+  const copies = [{ member: 'north', as_of: { AllergyIntolerance: LATE, Condition: EARLY, Observation: LATE } }];
+  const page = drawn(arrivingRecords(here, PIA, { ...EMPTY, ehr_copies: copies }, () => []));
+
+  assert.equal(page.all('[role=alert]')[0].hidden, true);
+  assert.match(page.wording, new RegExp(`allergies and medicines on ${time(LATE)}, and for other records on ${time(EARLY)}`));
+});
+
+test('a reader of an outdated copy is offered the correction that arrives, although no count has changed', async (context) => {
+  context.mock.timers.enable({ apis: ['setTimeout'] });
+  const kinds = [{ category: 'allergy', count: 1 }];
+  const page = drawn(arrivingRecords(here, PIA, { kinds, newest: 'r-old', incomplete: [gap('outdated')] }, ({ newest }) => [newest]));
+  document.body.append(page);
+  page.lastChild.click();
+  answer({ kinds, newest: 'r-new' });
+
+  context.mock.timers.tick(1000);
+  while (!page.all('[role=alert]')[0].hidden) await new Promise(setImmediate);
+
+  assert.match(page.wording, /More records have arrived.*r-old/);
+  page.all('button')[0].click();
+  assert.equal(page.wording, 'r-new');
+});
+
+for (const name of ['my_records', 'take']) {
+  test(`the page ${name} says that there are no records only if nothing is missing`, async () => {
+    const { show } = await load(`pages/${name}.js`);
+    answer(EMPTY);
+    assert.match(drawn(await show(here)).wording, /There are no records yet/);
+
+    answer({ ...EMPTY, incomplete: [gap('withheld')] });
+    const { wording } = drawn(await show(here));
+    assert.match(wording, /has withheld records/);
+    assert.doesNotMatch(wording, /no records yet/);
+  });
+}
+
+test('a file that a patient takes along says what it lacks', () => {
+  const { meta } = bundleOf(PIA, [], [gap('lost', [], { records: ['r-1'] })]);
+
+  assert.deepEqual([meta.tag[0].code, meta.extension[0].extension.map((each) => Object.values(each).join(' '))],
+    ['SUBSETTED', ['member north', 'cause lost', 'record r-1']]);
+  assert.equal('meta' in bundleOf(PIA, []), false);
+});
