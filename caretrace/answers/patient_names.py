@@ -157,6 +157,8 @@ class PatientFile(Struct, kw_only=True):
     """The address of the pages on which patients claim a file."""
     no_new_files: str | None = None
     """The code with which this member refuses every new file without a key, such as that of this patient's child."""
+    private_from_age: int | None = None
+    """From this age on, this member closes a child's sensitive records to guardians."""
 
 
 class NewIdentityCheck(Struct, kw_only=True):
@@ -175,6 +177,10 @@ class ObjectionStatus(Struct, kw_only=True):
     known: bool
     patient: Did | None
     unclaimed: bool
+    closed: bool = False
+    """The objection closes an existing file."""
+    kept_by: list[str] = []
+    """The other members that keep this change, so that a restoration does not undo it."""
 
 
 class ObjectionNote(Struct, kw_only=True):

@@ -97,7 +97,10 @@ class Grant(Value, frozen=True):
     dated: Dated | None = None
 
 
-@method("consent.revoke", signers="the patient, or a delegate", action="revoke", urgent=True)
+_WHO_ENDS = "the patient, or a delegate; from version 5 on also the hospital of a former guardian"
+
+
+@method("consent.revoke", signers=_WHO_ENDS, action="revoke", urgent=True)
 class Revoke(Value, frozen=True):
     """End a consent."""
 
@@ -117,7 +120,11 @@ class Exclude(Value, frozen=True):
     dated: Dated | None = None
 
 
-@method("consent.end_exclusion", signers="the patient, or a delegate", action="end-exclusion")
+CLOSING = Provision(effect="deny", actions=("read", "correct", "share"))
+"""An exclusion with this provision, also for emergencies, closes a file: hospitals then copy nothing into it."""
+
+
+@method("consent.end_exclusion", signers=_WHO_ENDS, action="end-exclusion")
 class EndExclusion(Value, frozen=True):
     """End an exclusion."""
 

@@ -63,6 +63,11 @@ class _Facts(Formatter):
 
 
 _FACTS = _Facts()
+_EXCLUDES_GUARDIAN = Refusal(
+    "a guardian cannot exclude another guardian of the patient",
+    "ask the hospital to end that guardianship: caretrace patient end-guardianship",
+    "refused",
+)
 _BINDS_DELEGATE = Refusal(
     "an exclusion applies to somebody who acts for the patient, so only the patient can change this",
     "ask the patient",
@@ -403,6 +408,7 @@ BEFORE_THE_LEDGER: dict[str, Refusal] = {
         "name a member of the network: caretrace members list",
     ),
     "tx.binds_delegate": _BINDS_DELEGATE,
+    "tx.excludes_guardian": _EXCLUDES_GUARDIAN,
     "tx.payer_unbound": Refusal(
         "the paying member does not know the key that signed: it was replaced, or never registered there",
         "sign with the current key, or register the person first",
@@ -604,6 +610,12 @@ ON_THE_LEDGER: dict[str, Refusal] = {
     "guardian.delegated": Refusal(
         "the patient has chosen this person as a delegate, and members cannot change that",
         "wait until it expires, or let the delegate end it first: caretrace patient end-delegation",
+        "refused",
+    ),
+    "guardian.excluded": _EXCLUDES_GUARDIAN,
+    "guardian.rule_stays": Refusal(
+        "a hospital can end only the rules of a guardian whom it has attested, after the guardianship has ended",
+        "let the patient or a guardian sign, or first end the guardianship: caretrace patient end-guardianship",
         "refused",
     ),
     "guardian.not_found": Refusal(
@@ -1256,6 +1268,9 @@ WITHHELD = "delegation.withheld"
 AT_THE_NODE: dict[str, Refusal] = {
     WITHHELD: Refusal(
         "some records may be hidden from you, and this would tell you about them", "ask the patient", "refused"
+    ),
+    "tx.closed_record": Refusal(
+        "the hospital has closed this record to guardians", "only the patient can ask for its erasure", "refused"
     ),
     "emergency.number_unknown": Refusal(
         "no emergency of the last hour has this number",

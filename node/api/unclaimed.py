@@ -26,7 +26,7 @@ from node.contracts.signers import is_unclaimed
 from node.fhir.people import demographics_of, one_line
 from node.member.threads import in_thread
 from node.people.patient_names import Cause
-from node.people.unclaimed import IdentityCheck, Objection, RegistrationError
+from node.people.unclaimed import IdentityCheck, RegistrationError
 from node.views.rendering import show_time_ms
 
 
@@ -116,6 +116,7 @@ class UnclaimedFiles:
             claimed_height=CLAIMS.get(state, did),
             second_member_needed=unclaimed and not concerned_members(state, did) <= own,
             objected=await self._registrar.has_objected(did),
+            private_from_age=self._services.guardian_limits.topics_age,
             checks=checks,
             pages=self._services.mailer.pages or None,
             no_new_files=obstacle.code if obstacle else None,
@@ -153,15 +154,16 @@ class UnclaimedFiles:
         """Note that the patient with a ``number`` wants no file without a key; ``withdraw`` ends that.
 
         The answer names the ``patient`` if there is a file already, and says whether it is ``unclaimed``.
+        The other members keep the objection in encrypted form, so that a restored backup gets it back.
         """
         wish, objections = await read_body(request, ObjectionChange), self._registrar.objections
         number, cause = await self._whole(wish.number), self._cause(request, wish.by)
         known = await in_thread(self._names.by_number, number)
-        if wish.withdraw:
-            if not await in_thread(objections.withdraw, known.numbers if known else [number]):
-                raise ProblemError(404, "objection.not_found", "no objection is noted for this number", field="number")
-        else:
-            await in_thread(objections.add, Objection(number, cause))
+        numbers = known.numbers if known and wish.withdraw else [number]
+        if wish.withdraw and not await in_thread(objections.find, numbers):
+            raise ProblemError(404, "objection.not_found", "no objection is noted for this number", field="number")
+        kept_by = await self._services.forgetting.note_objection(numbers, cause.by, is_withdrawn=wish.withdraw)
+        request.scope["change"] = "withdraw-objection" if wish.withdraw else ""
         did = known.did if known else None
         return ObjectionStatus(
             number=number,
@@ -169,6 +171,8 @@ class UnclaimedFiles:
             known=known is not None,
             patient=encode_did(did) if did else None,
             unclaimed=did is not None and is_unclaimed(self._services.ledger.state, did),
+            closed=did is not None and await self._registrar.has_objected(did),
+            kept_by=kept_by,
         )
 
     @route("GET /v1/patient-files/objections", reveals=Reveals.IDENTITY)

@@ -12,6 +12,7 @@ from caretrace.protocol.codec import Value, encode
 from caretrace.protocol.codes import ACTIONS, CATEGORIES, PURPOSES, ROLES
 from caretrace.protocol.consent import (
     CARE_TEAM_SIZE_MAX,
+    CLOSING,
     GRANTED_RECORDS_MAX,
     GRANTEES_MAX,
     PROVISIONS_MAX,
@@ -42,6 +43,7 @@ from node.contracts.entries import (
     FOR_MEMBER,
     FOR_PRACTITIONER,
     FOR_STUDY,
+    MEMBER_KEYS,
     MEMBERS,
     PEOPLE,
     RECORDS,
@@ -50,15 +52,22 @@ from node.contracts.entries import (
     ConsentEntry,
     Entry,
     Practitioner,
+    acts_for,
     load_active,
     successors_of,
 )
 from node.contracts.rule import Call, Changes, ContractError, first_made, missing, rule
 from node.contracts.signers import (
     DELEGATES,
+    DELEGATIONS,
+    FORMER_GUARDIANS,
+    GUARDIANS,
     Acting,
+    acting_member,
     acting_patient,
+    is_guardian,
     is_recovery_confirmed,
+    is_unclaimed,
     known_patient,
     may_act,
     signing_person,
@@ -110,9 +119,17 @@ def exclude(call: Call, state: StateReader) -> Changes:
     if arguments.provision.effect != "deny":
         raise ContractError("consent.excludes_nothing", "provision.effect")
     _check_provisions(arguments.provision, acting.did, call, state)
+    if call.version >= 5 and acting.delegate:
+        check_guardians_exclusion(arguments, acting.delegate, state, call.time_s)
     exclusion = derived_id(call.tx_id)
     writes = _consent_writes(exclusion, arguments, acting, call, state)
     return Changes(writes, (ExclusionSet(exclusion, acting.did, acting.delegate),))
+
+
+def is_closed_by_patient(state: StateReader, patient: bytes) -> bool:
+    """Tell whether a patient, or somebody who acts for them, has closed the whole file. No ledger rule asks this."""
+    entries = (CONSENTS.get(state, line.consent) for line in FOR_EVERYONE.get(state, patient) if line.is_exclusion)
+    return any(entry and entry.emergency and entry.provision == CLOSING for entry in entries)
 
 
 @rule(Revoke, lacks=missing(CONSENTS, lambda call: call.consent))
@@ -181,17 +198,20 @@ def _check_limits(lines: tuple[ActiveConsent, ...], *, is_exclusion: bool, count
 def _end_consent(
     consent: bytes, call: Call, state: StateReader, *, is_exclusion: bool
 ) -> tuple[tuple[bytes, bytes | None], Writes]:
-    """End a consent or exclusion of the signing patient, or for a delegate's patient.
+    """End a consent or exclusion of the signing patient, of a delegate's patient, or of a hospital's former guardian.
 
-    Return the entry, who signed, and the writes.
+    Return the patient, who signed for them, and the writes. A hospital is named by its organisation key.
     """
-    did, _ = signing_person(call, state)
+    is_hospital = call.version >= 5 and MEMBER_KEYS.get(state, call.signers[0]) is not None
+    hospital = acting_member(call, state, position=0, count=1) if is_hospital else None
+    did = hospital.organisation_key if hospital else signing_person(call, state)[0]
     field = "exclusion" if is_exclusion else "consent"
     entry = CONSENTS.get(state, consent)
     if entry is None or entry.is_exclusion is not is_exclusion:
         raise ContractError("consent.not_found", field)
-    is_delegate = may_act(state, entry.patient, did, "consent", call.time_s)
-    if entry.patient != did and not is_delegate:
+    if hospital:
+        _check_hospital_may_end(entry, call, state, field)
+    elif entry.patient != did and not may_act(state, entry.patient, did, "consent", call.time_s):
         raise ContractError("consent.not_yours", field)
     if entry.ended_ms is not None:
         code = "consent.exclusion_already_ended" if is_exclusion else "consent.already_revoked"
@@ -448,6 +468,53 @@ def _binds_delegates(exclusion: ConsentEntry, signer: bytes, state: StateReader)
 
 def _has_exclusion(lines: tuple[ActiveConsent, ...], time_s: int) -> bool:
     return any(line.is_exclusion for line in _unexpired(lines, time_s))
+
+
+# --- The rules that guardians make ------------------------------------------------------------------------------------
+# A guardian's patient may be unable to end a rule. So from protocol version 5 on, no guardian excludes another one, and
+# a hospital can end what a guardian has left behind.
+
+
+def check_guardians_exclusion(arguments: Exclude, signer: bytes, state: StateReader, time_s: int) -> None:
+    """Check that a guardian's exclusion names no other guardian of the patient.
+
+    Raises:
+        ContractError: it does.
+    """
+    patient = arguments.patient
+    if (
+        patient
+        and is_guardian(state, patient, signer)
+        and _names_guardian(arguments.provision, patient, signer, state, time_s)
+    ):
+        raise ContractError("guardian.excluded", "provision.practitioners")
+
+
+def _names_guardian(provision: Provision, patient: bytes, author: bytes, state: StateReader, time_s: int) -> bool:
+    return any(did != author and _is_guardian_now(state, patient, did, time_s) for did in provision.practitioners)
+
+
+def _is_guardian_now(state: StateReader, patient: bytes, did: bytes, time_s: int) -> bool:
+    entry = DELEGATIONS.get(state, patient, did)
+    return is_guardian(state, patient, did) and entry is not None and time_s <= entry.until_s
+
+
+def _check_hospital_may_end(entry: ConsentEntry, call: Call, state: StateReader, field: str) -> None:
+    """Check that the paying member had attested the guardian who made a rule, and that the guardianship is over.
+
+    An exclusion of another guardian can be ended at once: it is older than this version, or than their appointment.
+    """
+    patient, author = entry.patient, entry.delegate
+    if author is None:
+        raise ContractError("guardian.rule_stays", field)
+    attested = GUARDIANS.get(state, patient, author) or FORMER_GUARDIANS.get(state, patient, author)
+    # Earlier versions kept no former guardians. But a patient without a key has had no other delegates.
+    if not attested and is_unclaimed(state, patient):
+        attested = (known_patient(state, patient).member,)
+    is_lockout = entry.is_exclusion and _names_guardian(entry.provision, patient, author, state, call.time_s)
+    is_over = not _is_guardian_now(state, patient, author, call.time_s)
+    if not any(acts_for(call.payer, member, state) for member in attested) or not (is_over or is_lockout):
+        raise ContractError("guardian.rule_stays", field)
 
 
 # --- Requests for a consent -------------------------------------------------------------------------------------------

@@ -338,6 +338,14 @@ GUARDIANS = Table(
 )
 
 
+FORMER_GUARDIANS = Table(
+    Key("former-guardian").by_id("patient").by_id("delegate"),
+    tuple[str, ...],
+    "The members that had attested a guardian whose appointment has ended, from version 5 on",
+    default=(),
+)
+
+
 def may_act(state: StateReader, patient: bytes, delegate: bytes, scope: str, time_s: int) -> bool:
     """Tell whether a person may do this for a patient at a block time."""
     entry = DELEGATIONS.get(state, patient, delegate)

@@ -3,6 +3,8 @@
 A forget first leaves a tombstone, which the other members and the folder of backups keep. A row of the custody store
 says that it was carried out. A backup from before lacks this row, so the tombstone is carried out again. Elsewhere it
 is not: a patient who has returned since keeps their new name.
+
+Objections to a file without a key, and their withdrawals, are tombstones too. They need no such row: the later wins.
 """
 
 import hmac
@@ -23,8 +25,9 @@ from node.fhir.people import Demographics, distance
 from node.member.context import MemberContext
 from node.member.followers import Follower
 from node.member.threads import in_thread
-from node.people.patient_names import PatientNames, SearchNote, SearchNotes, plain_number
+from node.people.patient_names import Cause, PatientNames, SearchNote, SearchNotes, plain_number
 from node.people.tombstone_exchange import TombstoneExchange
+from node.people.unclaimed import Objection, Objections
 from node.vault.data_keys import DataKeys
 from node.vault.errors import VaultError
 from node.vault.tombstones import TombstoneFile, id_of
@@ -36,19 +39,21 @@ _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
 _REPLAY = "replay"
 
-Subject = Literal["names", "log"]
+Subject = Literal["names", "log", "objection", "withdrawal"]
 """``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
+_OF_OBJECTIONS = ("objection", "withdrawal")
 
 log = logging.getLogger("caretrace.custody")
 
 
-class Tombstone(msgspec.Struct, frozen=True, array_like=True):
-    """What was forgotten of whom, and when. ``did`` is empty for a patient without a key."""
+class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+    """What was forgotten of whom, and when. ``did`` is empty without a key. Only an objection says ``by`` whom."""
 
     subject: Subject
     time_ms: int
     did: bytes
     numbers: tuple[str, ...]
+    by: str = ""
 
     @property
     def ids(self) -> set[str]:
@@ -94,6 +99,9 @@ class _Eraser:
         self._data = data
         self._secrets = encryption_secrets
         self._progress = data.data_keys.rows("forgot")
+        self._objections = Objections(data.data_keys)
+        self.newest_objection_ms = 0
+        """The time of the last objection or withdrawal that ``merge_objections`` has seen."""
 
     def _ciphers(self) -> list[Aead]:
         # An older backup may lack the key of the names, or the current encryption key.
@@ -119,7 +127,22 @@ class _Eraser:
         opened = {id_of(each): self.open(each) for each in due}
         if count := [*opened.values()].count(None):
             log.warning("%d tombstones do not open with the keys of this home, and are not carried out", count)
-        return {name: tombstone for name, tombstone in opened.items() if tombstone}
+        return {
+            name: tombstone
+            for name, tombstone in opened.items()
+            if tombstone and tombstone.subject not in _OF_OBJECTIONS
+        }
+
+    def merge_objections(self, encrypted: Iterable[bytes]) -> list[Tombstone]:
+        """Make the stored objections agree with the tombstones. Return tombstones for those that have none yet."""
+        found = {subject: list[Objection]() for subject in _OF_OBJECTIONS}
+        for each in filter(None, map(self.open, encrypted)):
+            if each.subject in found:
+                found[each.subject] += [Objection(number, Cause(each.time_ms, each.by, "")) for number in each.numbers]
+                self.newest_objection_ms = max(self.newest_objection_ms, each.time_ms)
+        lacking = self._objections.merge(found["objection"], found["withdrawal"])
+        self.newest_objection_ms = max([self.newest_objection_ms, *(each.cause.time_ms for each in lacking)])
+        return [Tombstone("objection", each.cause.time_ms, b"", (each.number,), each.cause.by) for each in lacking]
 
     async def remove(self, name: bytes, tombstone: Tombstone) -> int:
         """Remove everything but the notes of searches. Return how many addresses or ids there were."""
@@ -185,6 +208,8 @@ class Forgetting(Follower[str]):
     """
 
     name = "forgetting"
+    # Mergers of numbers and of hospitals add objections that have no tombstone yet.
+    rescan_s = 24 * 3600.0
 
     def __init__(self, context: MemberContext, file: TombstoneFile, data: PatientData, *, is_restored: bool) -> None:
         """If the home ``is_restored`` from a backup, no name is served until the other members were asked."""
@@ -220,10 +245,42 @@ class Forgetting(Follower[str]):
                 self._replay_soon()
         return ForgetResult(found, kept_by, are_notes_done)
 
+    async def note_objection(self, numbers: Sequence[str], by: str, *, is_withdrawn: bool) -> list[str]:
+        """Store an objection of the patient with these numbers, or its end. Return the other members that keep it.
+
+        Raises:
+            VaultError: a disk is full or missing. If the tombstone is stored, the node finishes the work later.
+        """
+        subject: Subject = "withdrawal" if is_withdrawn else "objection"
+        try:
+            async with self._removing:
+                made = await in_thread(self._merge_objections)
+                # The later one wins, also if the clock was set back.
+                time_ms = max(self._context.wall_ms(), self._eraser.newest_objection_ms + 1)
+                made += await in_thread(
+                    self._store, [Tombstone(subject, time_ms, b"", (each,), by) for each in numbers]
+                )
+                await in_thread(self._merge_objections)
+        except VaultError:
+            self._replay_soon()
+            raise
+        return await self.exchange.announce(made)
+
+    def _merge_objections(self) -> list[bytes]:
+        """Carry out the objections and withdrawals among the tombstones. Return the tombstones that were missing."""
+        return self._store(self._eraser.merge_objections(self._file.of(self._context.member)))
+
+    def _store(self, tombstones: Iterable[Tombstone]) -> list[bytes]:
+        encrypted = [*map(self._eraser.encrypt, tombstones)]
+        self._file.add(self._context.member, encrypted)
+        return encrypted
+
     async def replay_in(self, predecessor: str, data: PatientData) -> None:
         """Carry out a predecessor's tombstones in its backup, before that is taken in."""
         eraser = _Eraser(data, self._context.custodian.encryption_secrets)
-        tombstones = await in_thread(eraser.unfinished, await self.exchange.fetch(predecessor))
+        encrypted = await self.exchange.fetch(predecessor)
+        await in_thread(eraser.merge_objections, encrypted)
+        tombstones = await in_thread(eraser.unfinished, encrypted)
         for each in tombstones.items():
             await eraser.remove(*each)
         await eraser.clear_notes(tombstones)
@@ -240,6 +297,7 @@ class Forgetting(Follower[str]):
         has_asked_all, failures = self.exchange.has_asked_all, dict[Subject, VaultError]()
         try:
             async with self._removing:
+                made = await in_thread(self._merge_objections)
                 encrypted = await in_thread(self._file.of, self._context.member)
                 tombstones = await in_thread(self._eraser.unfinished, encrypted)
                 for name, tombstone in [*tombstones.items()]:
@@ -251,6 +309,8 @@ class Forgetting(Follower[str]):
             if has_asked_all and "names" not in failures:
                 self._names.are_withheld = False
             await self._eraser.clear_notes(tombstones)
+            if made:
+                await self.exchange.announce(made)
         except VaultError as error:
             failures["names"] = error
         for failure in failures.values():

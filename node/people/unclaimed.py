@@ -5,6 +5,7 @@ nothing else, and is destroyed after the commit (docs/spec/unclaimed.md).
 """
 
 import logging
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from hashlib import sha256
 from threading import Lock
@@ -19,6 +20,7 @@ from caretrace.protocol.people import AppointGuardian, FinishRecovery, IdentityE
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction, encode_body, encode_envelope, sign_body, transaction_id
 from caretrace.protocol.treatment import BY_TREATMENT
+from node.contracts.consent import is_closed_by_patient
 from node.contracts.entries import CONSENTS, PEOPLE, AccessEntry, RecordEntry
 from node.contracts.people import began_without_key
 from node.contracts.protocol import version_in_force
@@ -29,6 +31,7 @@ from node.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, 
 from node.member.threads import in_thread
 from node.people.patient_names import DESK_SYSTEM, Cause, Match, PatientNames, PatientNumbers, plain_number
 from node.vault.data_keys import DataKeys
+from node.vault.errors import VaultUnreachableError
 
 log = logging.getLogger("caretrace.custody")
 
@@ -80,13 +83,17 @@ def _may_be_same(number: str, other: str) -> bool:
 
 
 class Objections:
-    """The objections at one hospital. They outlast ``patient forget``. All methods block on the disk."""
+    """The objections at one hospital. They outlast ``patient forget``. All methods block on the disk.
+
+    ``node.people.forgetting`` has the other members keep them, so that they also outlast the disk.
+    """
+
+    _changing = Lock()
 
     def __init__(self, data_keys: DataKeys) -> None:
         """Store them with the data keys, so that every backup has them."""
         self._digest = data_keys.digest
         self._rows = data_keys.rows("objection")
-        self._changing = Lock()
 
     def find(self, numbers: Sequence[str]) -> Objection | None:
         """Return an objection of the patient with these numbers."""
@@ -100,16 +107,29 @@ class Objections:
             if all(each.number != objection.number for each in near):
                 self._rows.put(self._name(objection.number), msgspec.msgpack.encode([*near, objection]))
 
-    def withdraw(self, numbers: Sequence[str]) -> bool:
-        """Remove all objections that ``find`` would return. Return whether there was one."""
+    def merge(self, noted: Sequence[Objection], withdrawals: Sequence[Objection]) -> list[Objection]:
+        """Store the ``noted`` objections, and remove those with a later withdrawal. Return the others that it has.
+
+        The order in which they have arrived does not matter.
+        """
+        ends, rows = defaultdict[str, list[Objection]](list), defaultdict[str, list[Objection]](list)
+        for each in withdrawals:
+            ends[plain_number(each.number)].append(each)
         with self._changing:
-            found = [number for number in numbers if self.find([number])]
-            for number in found:
-                if left := [each for each in self._near(number) if not _may_be_same(number, each.number)]:
-                    self._rows.put(self._name(number), msgspec.msgpack.encode(left))
+            for each in sorted({*self.all(), *noted}, key=lambda each: (each.cause.time_ms, each.number)):
+                plain = plain_number(each.number)
+                row, later = rows[plain], (end for end in ends[plain] if end.cause.time_ms >= each.cause.time_ms)
+                is_withdrawn = any(_may_be_same(end.number, each.number) for end in later)
+                if not is_withdrawn and all(other.number != each.number for other in row):
+                    row.append(each)
+            for plain, row in rows.items():
+                if {*row} == {*self._near(plain)}:
+                    continue
+                if row:
+                    self._rows.put(self._name(plain), msgspec.msgpack.encode(row))
                 else:
-                    self._rows.remove(self._name(number))
-        return bool(found)
+                    self._rows.remove(self._name(plain))
+        return [*{each for row in rows.values() for each in row} - {*noted}]
 
     def all(self) -> list[Objection]:
         """Return all objections, the newest first."""
@@ -249,8 +269,8 @@ class Registrar:
         return not any(each.key == key and each.cause.time_ms >= since_ms for each in checks)
 
     async def has_objected(self, did: bytes) -> bool:
-        """Tell whether a file was registered without a key, and its patient has objected here. A claim ends nothing."""
-        return await self._objection_to(did) is not None
+        """Tell whether a patient has closed their file, or has objected here to one that began without a key."""
+        return is_closed_by_patient(self._context.state, did) or await self._objection_to(did) is not None
 
     async def _objection_to(self, did: bytes) -> Objection | None:
         if not began_without_key(self._context.state, did):
@@ -261,8 +281,11 @@ class Registrar:
         """Refuse a permit that an objection closes. After a claim, the patient reads, and so do those she chooses.
 
         Raises:
-            WithheldError: ``registration.objected``.
+            WithheldError: ``registration.objected``; or this home was restored, and may still lack an objection.
         """
+        if self._names.are_withheld and began_without_key(self._context.state, record.patient):
+            detail = "the custodian's node was restored, and is still fetching its patients' objections; ask again"
+            raise WithheldError(VaultUnreachableError.code, detail)
         state, objection = self._context.state, await self._objection_to(record.patient)
         if objection is None:
             return

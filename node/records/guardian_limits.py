@@ -94,7 +94,7 @@ class GuardianLimits:
         self._held = held
         self._data_keys = data_keys
         self._names = names
-        self._topics_age = topics_age
+        self.topics_age = topics_age
         self._answers: dict[tuple[bytes, bytes], _Cached] = {}
         self._states_label = lru_cache(_CACHED_RECORDS_MAX)(self._read_for_label)
 
@@ -186,7 +186,7 @@ class GuardianLimits:
         appointment = DELEGATIONS.get(state, patient, guardian)
         assert appointment is not None, "a guardian has a delegation"
         was_minor = age_on(_day_of(appointment.time_ms), born, at_most=False) < ADULT_AGE
-        return was_minor and age_on(_day_of(self._context.wall_ms()), born, at_most=True) >= self._topics_age
+        return was_minor and age_on(_day_of(self._context.wall_ms()), born, at_most=True) >= self.topics_age
 
     def _may_be(self, record: bytes, entry: RecordEntry) -> bool:
         return bool(entry.tags) or GENETICS in load_known(self._context.state, record, entry).categories

@@ -91,6 +91,7 @@ export function checkCard(here, { person, file }, code, done) {
       <li>${wordsWith(code.isByDelegate ? 'desk.identityOfOther' : 'desk.identity', { who })}</li>
       <li>${wordsWith('desk.compare', { end: endOfCode(code.did) })}</li>
     </ol>
+    ${isClaim && file?.objected ? html`<p class="card">${words('unclaimed.stillObjected')}</p>` : omitted}
     ${isClaim ? checkFields(here, ['photo-id']) : omitted} ${unlinked} ${same.box}
     <div class="row"><button class="main" id="confirm">${words(isClaim ? 'unclaimed.give' : 'desk.confirm')}</button></div>
   </form>`;

@@ -30,7 +30,7 @@ export function familySteps(here, { person: parent, file: parentsFile }) {
     if (file && !file.unclaimed) throw new Trouble('visitor.own_account', 'only the patient can delegate');
     if (!file && obstacle) throw new Trouble(obstacle, 'the child needs a new file');
     put(place, html`<p><strong>${nameOf(person)}</strong><br><span class="soft">${factsOf(person)}</span></p>`,
-      file?.second_member_needed ? needsSecond() : appointment(here, parent, person, place));
+      file?.second_member_needed ? needsSecond() : appointment(here, parent, person, place, parentsFile?.private_from_age));
     place.focus();
   }
   put(place, obstacle ? html`<p class="card alarm">${words(`trouble.${obstacle}`)} ${words('family.onlyWithFile')}</p>`
@@ -43,8 +43,9 @@ export function familySteps(here, { person: parent, file: parentsFile }) {
  * @param {Person} parent
  * @param {Person} child
  * @param {HTMLElement} place Where the result is shown.
+ * @param {number} [age] From which a child's sensitive topics are closed to parents.
  */
-function appointment(here, parent, child, place) {
+function appointment(here, parent, child, place, age) {
   const { me, network } = here;
   const names = { parent: nameOf(parent), child: nameOf(child) };
   const appoint = doing(async (/** @type {HTMLFormElement} */ form) => {
@@ -63,7 +64,7 @@ function appointment(here, parent, child, place) {
     place.focus();
   });
   return html`<form class="stack" id="parent" @submit=${appoint}>
-    <p>${words('family.may', names)}</p>
+    <p>${words('family.may', names)} ${age === undefined ? '' : words('family.private', { age })}</p>
     <label class="field">${words('family.until')}<span class="soft">${words('family.untilHint')}</span>
       <input type="date" name="until" required value=${dayOfAge(child.birth_date, new Date(nowS() * 1000).toISOString().slice(0, 10))}></label>
     ${checkFields(here, ['birth-certificate', 'court-order'])}

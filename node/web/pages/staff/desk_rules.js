@@ -3,7 +3,7 @@ import { Trouble } from '../../js/errors.js';
 
 /**
  * @typedef {{ patient: string | null, name: string | null, birth_date: string | null, number: string | null, address?: string | null }} Person
- * @typedef {{ patient: string, unclaimed: boolean, second_member_needed: boolean, objected: boolean, pages: string | null,
+ * @typedef {{ patient: string, unclaimed: boolean, second_member_needed: boolean, objected: boolean, private_from_age?: number, pages: string | null,
  *   no_new_files?: string | null }} PatientFile
  * @typedef {'register' | 'move' | 'claim' | 'recover' | 'link'} Task
  */

@@ -65,7 +65,7 @@ export function objectionForm(here) {
   const note = doing(async (/** @type {HTMLFormElement} */ form) => {
     const { number, by = '', wish } = typedIn(form);
     const done = await post(here.me, `${FILES}/objections`, { number, by, withdraw: wish === 'withdraw' });
-    const state = done.unclaimed ? 'closed' : done.patient ? 'noEffect' : done.known ? 'noted' : 'notedUnknown';
+    const state = done.unclaimed ? 'closed' : done.closed ? 'closedWithKey' : done.patient ? 'noEffect' : done.known ? 'noted' : 'notedUnknown';
     form.reset();
     say(words(`unclaimed.${done.objected ? state : 'withdrawn'}`, { number: done.number.split('|').at(-1) }));
   });
