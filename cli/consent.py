@@ -40,18 +40,20 @@ from caretrace.protocol.consent import (
     ChangeCareTeam,
     ConsentGranted,
     ConsentRequested,
+    EndExclusion,
     Exclude,
     ExclusionSet,
     Grant,
     Period,
     Provision,
     RequestGranted,
+    Revoke,
 )
 from caretrace.protocol.ids import IdKind, consent_or_exclusion
 from cli.command import Answer, Noun, Verb, read_input
 from cli.consent_text import CONSENT_COLUMNS, consent_row, provision_tree
 from cli.layout import facts, short, table, to_the_second
-from cli.lookup import actor, people_in, with_names, with_others_in_force
+from cli.lookup import HOSPITAL_ENDS_SINCE, actor, people_in, with_names, with_others_in_force
 from cli.options import FILE, OnePerson, any_case, concerned, reading, restricting, signing, writing
 from cli.outbox import calls_table
 from cli.provisions import limits, wanted
@@ -70,6 +72,9 @@ _patient = click.option("--patient", "who", metavar="NAME", help="The patient.  
 _signer = click.option("--as", "signer", metavar="NAME", help="Who signs: the patient, or a delegate.  [the patient]")
 
 
+_as_hospital = click.option(
+    "--as-hospital", is_flag=True, help="The node's member signs. It can end the rules of a former guardian of its own."
+)
 _ONLY_IF_SET = ("with_names", "paused_for", "withheld", "delegate_excluded")
 
 
@@ -134,25 +139,42 @@ def exclude(session: Session, who: str | None, signer: str | None, emergency: bo
 @consent.command("revoke", example="caretrace consent revoke c-mfrgg --as pia --node north")
 @click.argument("consent_id", metavar="CONSENT", type=any_case)
 @_signer
+@_as_hospital
 @restricting
-def revoke(session: Session, consent_id: str, signer: str | None) -> Answer:
+def revoke(session: Session, consent_id: str, signer: str | None, as_hospital: bool) -> Answer:
     """End a consent; unused permits from it end too.
 
     If other consents let the same people read, the command names them.
     """
+    if as_hospital:
+        return _end_as_hospital(session, IdKind.CONSENT, consent_id, signer)
     return _end(session, revocation_call(session, consent_id, signer), "consent")
 
 
 @consent.command("end-exclusion", example="caretrace consent end-exclusion x-mfrgg --as pia --node north")
 @click.argument("exclusion_id", metavar="EXCLUSION", type=any_case)
 @_signer
+@_as_hospital
 @writing
-def end_exclusion(session: Session, exclusion_id: str, signer: str | None) -> Answer:
+def end_exclusion(session: Session, exclusion_id: str, signer: str | None, as_hospital: bool) -> Answer:
     """End an exclusion, so that the patient's consents apply again.
 
     If other exclusions are about the same people, the command names them.
     """
+    if as_hospital:
+        return _end_as_hospital(session, IdKind.EXCLUSION, exclusion_id, signer)
     return _end(session, end_of_exclusion_call(session, exclusion_id, signer), "exclusion")
+
+
+def _end_as_hospital(session: Session, kind: IdKind, typed: str, signer: str | None) -> Answer:
+    if signer:
+        raise usage_error("--as and --as-hospital exclude each other", "give one of them")
+    if session.status.protocol.version < HOSPITAL_ENDS_SINCE:
+        detail = f"--as-hospital requires protocol version {HOSPITAL_ENDS_SINCE}"
+        raise usage_error(detail, "until the members vote for it, the patient or a guardian signs: --as WHO")
+    found = find_id(session, kind, typed)
+    call = Revoke(kind.parse(found)) if kind is IdKind.CONSENT else EndExclusion(kind.parse(found))
+    return write_call(session, Call(None, call, lambda _: {kind.field: found}, is_sponsored=True), dict)
 
 
 def _end(session: Session, call: Call[str], kind: Literal["consent", "exclusion"]) -> Answer:

@@ -111,6 +111,12 @@ def whom_to_ask(lines: Iterable[Json]) -> str:
 _Kind = Literal["consent", "exclusion"]
 _TO_END: dict[_Kind, str] = {"consent": "revoke", "exclusion": "end-exclusion"}
 _STILL: dict[_Kind, str] = {"consent": "still_granted", "exclusion": "still_excluded"}
+_LEFT: dict[_Kind, tuple[str, str]] = {
+    "consent": ("granted", "MAY STILL"),
+    "exclusion": ("excluded", "IS STILL EXCLUDED BY"),
+}
+HOSPITAL_ENDS_SINCE = 5
+"""From this protocol version on, a hospital can end the rules of a former guardian."""
 _GRANTEES = ("practitioners", "members", "roles", "care_teams", "studies")
 
 
@@ -142,16 +148,12 @@ def still_acting(session: Session, key: Key, did: bytes) -> Json | None:
     }
 
 
-def _granted_by_delegates(session: Session, patient: str, signer: str, delegate: str | None = None) -> list[Json]:
-    """Return the consents in force that a patient's delegates have granted, or only one of them.
+def _granted_by_delegates(session: Session, patient: str, signer: str) -> list[Json]:
+    """Return the consents in force that a patient's delegates have granted.
 
     ``signer`` is the option that says who ends them, such as ``--as pia``.
     """
-    return [
-        each
-        for each in _in_force(session, patient, signer)
-        if each["delegate"] and delegate in (None, each["delegate"])
-    ]
+    return [each for each in _in_force(session, patient, signer) if each["delegate"]]
 
 
 def _in_force(session: Session, patient: str, signer: str, kind: _Kind = "consent") -> list[Json]:
@@ -206,24 +208,28 @@ def _about_copies(session: Session) -> str:
 
 
 def with_what_stays(session: Session, ended: Answer, patient: str, delegate: str, signer: str) -> Answer:
-    """Add the consents that a delegate has granted to the answer about the delegation's end: they stay in force."""
+    """Add a delegate's consents and exclusions to the answer about the delegation's end: they stay in force."""
     if "delegate" not in ended.fields and "guardian" not in ended.fields:
         return ended  # The user did not wait for the commit.
-    granted = _granted_by_delegates(session, patient, signer, delegate)
-    if not granted:
-        return replace(ended, fields=ended.fields | {"still_granted": []})
-    listed = table(["WHO", "MAY STILL", "TO END IT"], _rows_of_consents(session, granted), "nobody")
-    text = f"{ended.text}\n\nWhat {session.wallet.shown(delegate)} has granted stays in force:\n{listed}"
-    return replace(ended, fields=ended.fields | {"still_granted": granted}, text=text)
+    if "guardian" in ended.fields and session.status.protocol.version >= HOSPITAL_ENDS_SINCE:
+        signer = "--as-hospital"
+    for kind, (verb, column) in _LEFT.items():
+        left = [each for each in _in_force(session, patient, signer, kind) if each["delegate"] == delegate]
+        ended = replace(ended, fields=ended.fields | {_STILL[kind]: left})
+        if left:
+            listed = table(["WHO", column, "TO END IT"], _rows_of_consents(session, left, kind), "nobody")
+            heading = f"What {session.wallet.shown(delegate)} has {verb} stays in force:"
+            ended = replace(ended, text=f"{ended.text}\n\n{heading}\n{listed}")
+    return ended
 
 
 def _rows_of_consents(session: Session, consents: list[Json], kind: _Kind = "consent") -> list[list[object]]:
     shown = with_names(session, (name for each in consents for name in each["to"])).shown
-    use = "use " if kind == "consent" else ""
+    use, verb = ("use ", "granted") if kind == "consent" else ("", "made")
     return [
         [
             list(map(shown, each["to"])) or "everyone",
-            f"{use}{each[kind]}" + (f", which {shown(each['delegate'])} granted" if each["delegate"] else ""),
+            f"{use}{each[kind]}" + (f", which {shown(each['delegate'])} {verb}" if each["delegate"] else ""),
             each["end_with"],
         ]
         for each in consents

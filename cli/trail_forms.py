@@ -198,4 +198,4 @@ def outcome(line: Json) -> str:
         return "by the hospital, without a key" if line["action"] == "register-patient" else "claimed at the desk"
     if line.get("labels_removed"):
         return "ok, with fewer labels"
-    return str(line.get("verdict") or line.get("equivocator") or "ok")
+    return str(line.get("verdict") or line.get("equivocator") or line.get("detail") or "ok")

@@ -150,7 +150,12 @@ class HoldRecord(Value, frozen=True):
     record: Bytes32
 
 
-@method("record.request_erasure", signers="the patient", action="request-erasure", urgent=True)
+@method(
+    "record.request_erasure",
+    signers="the patient; from version 5 on also a guardian",
+    action="request-erasure",
+    urgent=True,
+)
 class RequestErasure(Value, frozen=True):
     """Ask every holder to erase a record."""
 

@@ -21,7 +21,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from node.api.replies import ProblemError, answer_http_error, answer_problem
 from node.api.routes import ONE_RECORD, OPTIONAL, Route, RouteTable
-from node.api.security_log import SecurityLog
+from node.api.security_log import CHANGING_ROUTES, SecurityLog
 
 ONLY_FOR_HEADER = "caretrace-only-for"
 """Names the member for which a route has filtered its answer, whatever it left out."""
@@ -129,6 +129,8 @@ class Gate:
         route: Route | None = scope.get("declared")
         events, code = self._entrance.events, scope.get("problem", "")
         facts = {"route": route.name if route else "", "status": status, "code": code}
+        if route and status < 300 and (change := scope.get("change") or CHANGING_ROUTES.get(route.name)):
+            events.write("file.change", scope, change=change, **facts)
         # An entrance answers 404 for what does not concern the caller.
         if code and (status in _REFUSED or (status == 404 and scope.get("at_entrance"))):
             is_token = status == 401 and code.startswith(("token.", "signature."))

@@ -16,9 +16,12 @@ from caretrace.answers import ledger as answers
 from caretrace.answers.events import BlockEvents, TransactionEvents
 from caretrace.protocol.block import OUTCOME, single_outcomes
 from caretrace.protocol.codec import DecodeError, encode
+from caretrace.protocol.consent import EndExclusion, Revoke
+from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.erasure_certificate import HOLDERS
 from caretrace.protocol.ids import kind_of_id
 from caretrace.protocol.receipt import RECEIPT, verify_receipt
+from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.refusals import explain
 from caretrace.protocol.signatures import SignatureError
 from caretrace.protocol.transaction import (
@@ -59,8 +62,11 @@ from node.api.routes import (
     filtered,
     route,
 )
+from node.api.security_log import CHANGING_CALLS
 from node.api.services import Services
+from node.contracts.entries import RECORDS
 from node.contracts.own_log import SEALS
+from node.contracts.signers import load_speaker
 from node.execution.includable import Rejection
 from node.people.unclaimed import NOT_CHECKED
 from node.records.held_records import Findings
@@ -91,6 +97,9 @@ ReceiptFile = Annotated[Response, Content(OCTETS, "The receipt. caretrace receip
 Wait = Annotated[float, Query(ge=0, le=WAIT_S_MAX, description="seconds to wait for the commit")]
 
 
+_ERASURE = DECLARED[RequestErasure].name.encode()
+
+
 class Transactions:
     """The routes that submit and sponsor transactions, wait for their commit, and return their receipts."""
 
@@ -114,12 +123,28 @@ class Transactions:
         self._services.older_programs.note(request, self._services.wall_ms())
         if len(envelopes) >= BULK_MIN and (busy := self._services.refusal_of_bulk(envelopes)):
             raise all_refused(busy)
+        for each in envelopes:
+            if _ERASURE in each:
+                await self._refuse_closed_erasure(each)
         results = await self._services.submit(envelopes)
         taken = [each.hex() for each in results if isinstance(each, bytes)]
         refused = {index: each for index, each in enumerate(results) if not isinstance(each, bytes)}
         if not taken:
             raise all_refused(refused[0])
         return answers.Submission(transactions=taken, refused=[_show_refusal(*each) for each in refused.items()])
+
+    async def _refuse_closed_erasure(self, envelope: bytes) -> None:
+        """Attack: a parent has the note about an abuse erased. The ledger cannot know that it is closed to him."""
+        try:
+            call = decode_transaction(envelope)
+        except DecodeError:
+            return  # The intake refuses it.
+        state, said = self._ledger.state, call.arguments
+        record = RECORDS.get(state, said.record) if isinstance(said, RequestErasure) else None
+        if record and (signer := load_speaker(state, call.body.signers[0])):
+            closed, code = await self._services.guardian_limits.closed_to(signer[0], record.patient), "tx.closed_record"
+            if said.record in closed.records:
+                raise ProblemError(403, code, words_of(code), hint=hint_of(code))
 
     @route(
         "GET /v1/transactions/{tx_id}",
@@ -211,15 +236,17 @@ class Transactions:
             raise ProblemError(400, error.code, str(error), hint=hint_of(error.code)) from None
         if await self._services.registrar.lacks_check(transaction):
             raise ProblemError(403, NOT_CHECKED, words_of(NOT_CHECKED), hint=hint_of(NOT_CHECKED))
+        request.scope["change"] = CHANGING_CALLS.get(transaction.method.name, "")
         return answers.MemberSignature(signature=signature.hex())
 
     def _check_sponsored(self, transaction: Transaction) -> None:
         body, custodian = transaction.body, self._services.custodian
         now_s = self._services.wall_ms() // 1000
+        ends_guardians_rule = isinstance(transaction.arguments, Revoke | EndExclusion) and len(body.signers) == 1
         for is_wrong, code, field, detail in (
             (body.chain_id != custodian.chain_id, "tx.other_network", "chain_id", "it is for another network"),
             (
-                not transaction.method.sponsored,
+                not (transaction.method.sponsored or ends_guardians_rule),
                 "sponsor.method",
                 "method",
                 "a member only signs for people, reviews, copies and retention",

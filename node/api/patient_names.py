@@ -182,6 +182,8 @@ def cause_of(services: Services, request: Request, by: str, reason: str) -> Caus
     """Say who changes a link, and why. A token proves who it is; on the operator's socket, the sender states it."""
     if login := request.scope.get("login"):
         by = " at ".join(filter(None, (getattr(login, "subject", ""), login.client)))
+    else:
+        request.scope.setdefault("who", {"user": by})
     return Cause(services.wall_ms(), by, reason)
 
 

@@ -50,6 +50,7 @@ from node.api.routes import (
     filtered,
     route,
 )
+from node.api.security_log import CHANGING_CALLS
 from node.api.services import Services
 from node.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, Person, Practitioner, acts_for, present_name
 from node.contracts.signers import is_unclaimed, load_speaker, validity
@@ -321,6 +322,7 @@ class Guardians:
                 raise ProblemError(400, code, detail, field=field, hint=hint_of(code))
         if await self._services.registrar.lacks_check(call):
             raise ProblemError(403, NOT_CHECKED, words_of(NOT_CHECKED), hint=hint_of(NOT_CHECKED))
+        request.scope["change"] = CHANGING_CALLS[call.method.name]
         return MemberSignature(signature=signature.hex())
 
 

@@ -15,7 +15,25 @@ from starlette.types import Scope
 
 log = logging.getLogger("caretrace.security")
 
-Event = Literal["login", "login.failed", "logout", "token.refused", "request.refused", "office.act"]
+Event = Literal["login", "login.failed", "logout", "token.refused", "request.refused", "office.act", "file.change"]
+
+CHANGING_ROUTES = {
+    "POST /v1/patient-files/checks": "identity-check",
+    "POST /v1/patient-files/objections": "objection",
+    "POST /v1/patient-files/freezes": "freeze-or-unfreeze",
+    "POST /v1/patient-files/separations": "separation",
+    "POST /v1/patient-names/forget": "forget",
+    "POST /v1/audit/forget": "forget",
+    "POST /v1/patient-numbers/moves": "move-number",
+}
+CHANGING_CALLS = {
+    "identity.finish_recovery": "claim-or-recovery",
+    "identity.appoint_guardian": "appoint-guardian",
+    "identity.end_guardianship": "end-guardianship",
+    "consent.revoke": "end-guardians-rule",
+    "consent.end_exclusion": "end-guardians-rule",
+}
+"""What changes who controls a file, by the route or by the call that the member signs. Its route sets ``change``."""
 
 PER_CALLER_MAX = 120
 PER_EVENT_MAX = 1200

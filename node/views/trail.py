@@ -12,10 +12,10 @@ from msgspec import UNSET
 from caretrace.answers import ledger as answers
 from caretrace.answers.record import MemberRemoval
 from caretrace.answers.trail import TrailLine
-from caretrace.keys.did import encode_did
+from caretrace.keys.did import encode_did, parse_did
 from caretrace.protocol.access import AccessDeniedOften, AccessPermitted, AccessReceived, AccessServed, RecordsListed
 from caretrace.protocol.block import OUTCOME, Event, Header, Outcome, single_outcomes
-from caretrace.protocol.consent import ConsentRequested, Provision, RequestEvent
+from caretrace.protocol.consent import ConsentRequested, ConsentRevoked, ExclusionEnded, Provision, RequestEvent
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.emergency import EmergencyDenied, EmergencyOpened, EmergencyReviewed, EmergencyVouched
 from caretrace.protocol.erasure_certificate import HOLDERS
@@ -28,7 +28,14 @@ from caretrace.protocol.people import (
     PatientRegistered,
     PractitionerFollowed,
 )
-from caretrace.protocol.record import CopyTakenBack, LabelsReleased, RecordAddedAgain, RecordAmended, RecordRetained
+from caretrace.protocol.record import (
+    CopyTakenBack,
+    ErasureRequested,
+    LabelsReleased,
+    RecordAddedAgain,
+    RecordAmended,
+    RecordRetained,
+)
 from caretrace.protocol.refusals import explain, hint_of_call
 from caretrace.protocol.study import StudyEnrolled
 from caretrace.protocol.trail import HEADS_SINCE, concerned
@@ -280,6 +287,11 @@ def _show_entry(
     _add_details(line, ledger.state, event)
     if isinstance(event, DelegationMade | GuardianAppointed):
         _add_delegation(line, event)
+    # These events have no field for such a signer, and older programs accept no new field in a line.
+    if isinstance(event, ErasureRequested) and (signer := _tried(ledger, line.height, index).actor) != line.actor:
+        line.detail = f"signed by the guardian {signer}"
+    elif isinstance(event, ConsentRevoked | ExclusionEnded) and PEOPLE.get(ledger.state, parse_did(line.actor)) is None:
+        line.detail = f"signed by the hospital {line.member}"
     _add_request(line, outcome.events)
     if not is_ok:
         line.field, line.detail = explain(outcome)
@@ -294,10 +306,9 @@ def _done(ledger: LedgerReader, event: Event, height: int, index: int) -> _Act:
     member = getattr(event, "member", None)
     if member is None:
         person = PEOPLE.get(ledger.state, actor)
-        assert person is not None, "the person who acted is registered"
-        # A line names the hospital that the person had then.
+        # A line names the hospital that the person had then. A hospital that ends a guardian's rule is no person.
         has_moved = former_hospitals(ledger.state, actor) or MOVES.get(ledger.state, actor)
-        member = _transaction(ledger, height, index).body.payer if has_moved else person.member
+        member = _transaction(ledger, height, index).body.payer if has_moved or person is None else person.member
     if isinstance(event, AccessPermitted) and (event.consent, event.study, event.case) == (None, None, None):
         patient = None if actor == event.patient else event.patient
     else:
