@@ -74,7 +74,7 @@ _SECTIONS = {
         "represented-by",
     ),
     "Keys and hospitals": ("recover", "link", "links", "unlink", "choose-hospital"),
-    "Rights over the data": ("export", "forget"),
+    "Rights over the data": ("export", "close", "forget"),
     "Patients without a key": ("claim", "confirm-claim", "checks", "object", "objections"),
     "Files of the wrong person": ("freeze", "unfreeze", "freezes", "other-files"),
 }
@@ -85,6 +85,7 @@ _SECTIONS = {
     elsewhere={
         "checks": "cli.unclaimed:checks",
         "claim": "cli.unclaimed:claim",
+        "close": "cli.close_file:close_file",
         "confirm-claim": "cli.unclaimed:confirm_claim",
         "export": "cli.export:export_file",
         "find": "cli.patient_names:find",
@@ -485,8 +486,8 @@ def _appointed(committed: Receipt) -> dict[str, Any]:
 def end_guardianship(session: Session, patient_name: str, guardian: str) -> Answer:
     """End a guardian's rights, for the node's member. Each of the two hospitals that attested the guardian can do this.
 
-    The patient and the guardian use patient end-delegation instead. Consents that the guardian has granted stay in
-    force until the patient or the next guardian revokes them.
+    The patient and the guardian use patient end-delegation instead. The guardian's consents and exclusions stay in
+    force. The command lists them, and says how to end each.
     """
     patient, delegate = find_did(session, patient_name), find_did(session, guardian)
     ended = write(

@@ -1,9 +1,11 @@
 """Two parents act for a child who has no key."""
 
+import json
 from collections.abc import Iterator
 
 import pytest
 
+from node.people.patient_names import DESK_SYSTEM
 from tests.cli.test_claiming_files import CHECKED, Desk
 from tests.support.operated_nodes import operated
 
@@ -40,3 +42,71 @@ def test_a_command_about_the_childs_research_never_changes_or_shows_the_parents(
     assert desk("consent research show --patient dad")["rule"] is not None
     shown = desk(f"consent show {exclusion}")
     assert (shown["patient"], shown["provision"]["purposes"]) == (child, ["HRESCH"])
+
+
+def test_the_end_of_a_guardianship_lists_what_it_leaves_and_the_hospital_ends_that(desk: Desk) -> None:
+    child = child_of_both(desk, 2)
+    for_child = f"--patient {child} --as dad"
+    exclusion = desk(f"consent exclude {for_child} --emergency")["exclusion"]
+    consent = desk(f"consent grant {for_child} --to south --purpose TREAT")["consent"]
+    assert desk.refusal(f"consent end-exclusion {exclusion} --as-hospital", 4) == "guardian.rule_stays"
+
+    ended = desk(f"patient end-guardianship --patient {child} --guardian dad")
+
+    left = [*ended["still_granted"], *ended["still_excluded"]]
+    assert (left[0]["consent"], left[1]["exclusion"]) == (consent, exclusion)
+    for each in left:
+        desk(each["end_with"].removeprefix("caretrace ").partition(" --node")[0])
+    assert {desk(f"consent show {each}")["status"] for each in (consent, exclusion)} <= {"revoked", "ended"}
+    proved = desk(f"audit patient {child} --prove")
+    assert (proved["complete"], proved["entries"][-1]["detail"]) == (True, "signed by the hospital north")
+
+
+def test_a_parent_closes_the_file_and_erases_all_but_what_is_closed_to_him(desk: Desk) -> None:
+    child = child_of_both(desk, 3)
+    record, note = desk.add_record(child), desk.network.folder / "note.txt"
+    note.write_text("Not for the family")
+    closed = desk(f"record add {note} --category note --sensitivity NOPAT --patient {child}")["record"]
+    assert desk.refusal(f"record erase {closed} --as dad", 4) == "tx.closed_record"
+
+    done = desk(f"patient close --patient {child} --as dad --yes")
+
+    assert (done["erasures"], desk(f"record erasure {closed}")["status"]) == ([record], "not-requested")
+    line = desk(f"audit patient {child} --prove")["entries"][-1]
+    assert (line["action"], line["detail"][:22]) == ("request-erasure", "signed by the guardian")
+
+
+def test_an_objector_claims_her_file_and_closes_it_in_one_step_that_can_be_repeated(desk: Desk) -> None:
+    record = desk.add_record(desk.register(4))
+    desk("patient object 4")
+    desk.new_key("olga")
+    claimed = desk.network.run(*f"patient claim 4 --as olga {CHECKED} --yes --node north".split())
+    assert "objection stays in force" in claimed.stderr
+    assert desk.refusal("patient close --as olga", 2) == "usage"
+
+    done, again = desk("patient close --as olga --yes"), desk("patient close --as olga --yes")
+
+    assert (done["erasures"], again) == ([record], done | {"erasures": []})
+    assert desk(f"consent show {done['exclusion']}")["emergency"]
+
+
+def test_each_change_of_who_controls_a_file_is_a_security_event(desk: Desk, caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level("INFO", "caretrace.security")
+    child = child_of_both(desk, 5)
+    desk.new_key("una")
+    for command in (
+        f"patient end-guardianship --patient {child} --guardian dad",
+        "patient object 5",
+        "patient object 5 --withdraw",
+        f"patient claim 5 --as una {CHECKED} --yes",
+        f"patient move-number {DESK_SYSTEM}|5 --to mum --reason wrong --all",
+        "patient forget 5",
+    ):
+        desk(command)
+
+    events = [json.loads(each.message) for each in caplog.records if each.name == "caretrace.security"]
+    assert [*dict.fromkeys(each["change"] for each in events if each["event"] == "file.change")] == [
+        *("identity-check", "appoint-guardian", "end-guardianship", "objection", "withdraw-objection"),
+        *("claim-or-recovery", "move-number", "forget"),
+    ]
+    assert not any(child in str(each) for each in events)

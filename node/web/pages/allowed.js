@@ -5,6 +5,7 @@ import { get, getAll, HISTORY_MISSING, nowS } from '../js/node.js';
 import { left } from '../js/outbox.js';
 import { answerRequest, requestsOf, wordsOfRequest } from '../js/requests.js';
 import { day, listed, time, words, wordsWith } from '../words/words.js';
+import { closing } from './close_file.js';
 import { actorsOf, endOf, isStanding, isToRead, namedKinds } from './names.js';
 import { naming } from './naming.js';
 import { peopleOf, purposeWords, sentence, span, terms, whose } from './provisions.js';
@@ -38,7 +39,7 @@ export async function show(here) {
       h('a', { class: 'button', id: 'to-private', href: '#private' }, words('page.private'))),
     h('div', { class: 'stack part' },
       await openEmergencies(here), standing.length ? standing : nothing(words('allowed.none')), privateTopics(consents)),
-    ways(here), past.length > 0 && pastCards(here, past),
+    ways(here), past.length > 0 && pastCards(here, past), await closing(here, consents, delegates),
   ];
 }
 
@@ -142,8 +143,10 @@ async function withoutConsent({ me, names, patient }, consents, delegates) {
     if (error.status === 403) return { rule: null, studies: [] }; // For who only decides about consents.
     throw error;
   });
-  const others = delegates.filter(({ delegate, scopes }) => scopes.includes('read') && delegate !== me.did);
-  const helpers = others.map(({ delegate }) => delegate);
+  const guardians = delegates.filter(({ attested_by: by = [] }) => by.length > 0).map(({ delegate }) => delegate);
+  const readers = delegates.filter(({ scopes }) => scopes.includes('read')).map(({ delegate }) => delegate);
+  const helpers = readers.filter((did) => did !== me.did || guardians.includes(did));
+  const keyOf = (did) => (did === me.did ? 'guardian.you' : guardians.includes(did) ? 'guardian.other' : helperKey(did, consents));
   await names.look(helpers);
   const standing = consents.filter((each) => each.kind === 'consent' && isStanding(each));
   const granted = standing.flatMap(({ provision }) => provision.studies);
@@ -156,7 +159,7 @@ async function withoutConsent({ me, names, patient }, consents, delegates) {
     : words('allowed.research', { count: studies.length });
   return [
     ...helpers.map((did) => h('article', { class: 'card stack' },
-      h('p', {}, wordsWith(helperKey(did, consents), { who: h('strong', {}, names.person(did).name) })),
+      h('p', {}, wordsWith(keyOf(did), { who: h('strong', {}, names.person(did).name) })),
       patient === me.did && h('p', {}, h('a', { href: '#helpers' }, words('page.helpers'))))),
     ...(isInResearch ? [h('p', { class: 'card' }, research)] : []),
     ...described.filter(({ status }) => status === 'open' || status === 'approved').map((study) => studyCard(names, study, standing)),

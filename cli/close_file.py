@@ -1,0 +1,101 @@
+"""``caretrace patient close``: one step that closes a file, stops the copying into it, and asks for its erasure."""
+
+import shlex
+
+import click
+import msgspec
+
+from caretrace.client.errors import usage_error
+from caretrace.client.http import Json, part_of
+from caretrace.client.lookup import fetch_all, find_acting
+from caretrace.client.session import Session
+from caretrace.client.wallet import Key
+from caretrace.client.writing import commit_each
+from caretrace.keys.did import encode_did
+from caretrace.protocol.consent import CLOSING, Exclude, ExclusionSet
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.record import RequestErasure
+from cli.command import Answer, Verb
+from cli.layout import facts
+from cli.options import signing
+from cli.writing import confirm_second
+
+GUARDIANS_ERASE_SINCE = 5
+_AT_ONCE = 50
+_LIMITS = ("practitioners", "members", "roles", "care_teams", "studies", "purposes", "categories", "tags", "records")
+
+
+class _Record(msgspec.Struct):
+    record: str
+    erasure: str | None
+
+
+@click.command("close", cls=Verb, example="caretrace patient close --as pia --node north")
+@click.option("--as", "who", metavar="NAME", help="Who signs: the patient, or a guardian.  [the only key]")
+@click.option("--patient", metavar="PATIENT", help="The patient, if a guardian signs.  [the signer]")
+@click.option("--yes", is_flag=True, help="Do not ask. Nobody can undo an erasure.")
+@signing
+def close_file(session: Session, who: str | None, patient: str | None, yes: bool) -> Answer:
+    """Close a patient's whole file, and ask for the erasure of all its records.
+
+    An exclusion keeps everybody out, also in emergencies, and hospitals copy nothing more from their own systems. A
+    hospital may have to keep a record by law, and keeps its own systems as they are. The trail stays on the ledger.
+
+    If the command is interrupted, run it again. consent end-exclusion opens the file for new records.
+    """
+    key, did, ward = find_acting(session, patient, who)
+    if ward:
+        _require_guardian(session, did, key)
+    if not yes:
+        told = {"patient": session.wallet.shown(did), "records to erase": len(_unerased(session, did))}
+        confirm_second(told, "Close this file, also for emergencies, and erase its records? Nobody can undo that")
+    secrets = session.open(key)
+    if (exclusion := _closing_exclusion(session, did)) is None:
+        (made,) = commit_each(session, key, secrets, "consent.exclude", [Exclude(CLOSING, True, ward)])
+        exclusion = IdKind.EXCLUSION.id(made.event(ExclusionSet).exclusion)
+    erased, closed = list[str](), set[str]()
+    # A hospital may have been adding records at that moment.
+    while records := [each for each in _unerased(session, did) if each not in {*erased, *closed}]:
+        for start in range(0, len(records), _AT_ONCE):
+            some = records[start : start + _AT_ONCE]
+            closed |= _closed_to(session, key, some) if ward else set()
+            asked = [each for each in some if each not in closed]
+            calls = [RequestErasure(IdKind.RECORD.parse(each)) for each in asked]
+            commit_each(session, key, secrets, "record.request_erasure", calls)
+            erased += asked
+    fields = {"patient": did, "exclusion": exclusion, "erasures": erased}
+    notes = [f"to open the file again: caretrace consent end-exclusion {exclusion} --as {shlex.quote(key.name)}"]
+    notes += ["each hospital's answer: caretrace record erasure RECORD"] if erased else []
+    notes += ["records that the hospital closes to guardians are not erased"] if ward else []
+    return Answer(fields, facts((fields | {"erasures": f"{len(erased)} asked for"}).items()), "\n".join(notes))
+
+
+def _require_guardian(session: Session, patient: str, key: Key) -> None:
+    """Refuse before anything is signed, if the ledger would take the exclusion and refuse the erasures."""
+    delegates = part_of(session.node.get(f"/v1/people/{patient}", Json), "delegates", list[Json])
+    is_guardian = any(each["delegate"] == encode_did(key.did) and each["attested_by"] for each in delegates)
+    if not is_guardian or session.status.protocol.version < GUARDIANS_ERASE_SINCE:
+        detail = f"only the patient can ask for erasure, or a guardian from protocol version {GUARDIANS_ERASE_SINCE} on"
+        raise usage_error(detail, "keep everybody out without erasing: caretrace consent exclude --emergency")
+
+
+def _unerased(session: Session, patient: str) -> list[str]:
+    records = part_of(fetch_all(session, "/v1/records", "records", patient=patient), "records", list[_Record])
+    return [each.record for each in records if each.erasure is None]
+
+
+def _closed_to(session: Session, key: Key, records: list[str]) -> set[str]:
+    question = {"requester": encode_did(key.did), "purpose": "FAMRQT", "records": records}
+    refused = part_of(session.node.post("/v1/consents/check", question, Json), "refused", list[Json])
+    return {each["record"] for each in refused if each["code"] == "consent.denied"}
+
+
+def _closing_exclusion(session: Session, patient: str) -> str | None:
+    """Return the exclusion that an earlier run has made."""
+    for each in part_of(fetch_all(session, "/v1/consents", "consents", patient=patient), "consents", list[Json]):
+        said = part_of(each, "provision", Json)
+        limits = [*(said[name] for name in (*_LIMITS, "provisions")), *said["period"].values(), *said["days"].values()]
+        is_whole = said["actions"] == [*CLOSING.actions] and not any(limits) and not each.get("withheld")
+        if each["kind"] == "exclusion" and each["status"] == "active" and each["emergency"] and is_whole:
+            return str(each["consent"])
+    return None
