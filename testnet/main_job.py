@@ -108,15 +108,17 @@ class FhirClient:
             answer: Json = json.load(response)
             return answer
 
-    def count(self, search: str) -> int:
-        """Follow all pages of a search, and count its matches."""
-        found = 0
+    def matches(self, search: str) -> Iterator[Json]:
+        """Follow all pages of a search, and yield its matches."""
         while search:
             page = self.ask(search)
-            found += sum(each["search"]["mode"] == "match" for each in page.get("entry", ()))
+            yield from (each["resource"] for each in page.get("entry", ()) if each["search"]["mode"] == "match")
             following = (each["url"] for each in page["link"] if each["relation"] == "next")
             search = next(following, "").removeprefix(self.base)
-        return found
+
+    def count(self, search: str) -> int:
+        """Count the matches of a search."""
+        return sum(1 for _ in self.matches(search))
 
 
 @dataclass(slots=True)
@@ -145,6 +147,28 @@ def invented(kind: str, chart: Chart, number: int) -> Json:
     }
     identifier = {"system": "urn:oid:2.999.2", "value": os.urandom(8).hex()}
     return {"resourceType": kind, "identifier": [identifier], **elements[kind]}
+
+
+def _laboratory(cluster: Cluster) -> FhirClient:
+    described = describe_gateway(cluster, cluster.places[0])
+    return FhirClient(described["programs_fhir"], described["program_token"])
+
+
+def new_charts(cluster: Cluster, count: int) -> list[Chart]:
+    """Register patients at the first hospital, who let the second one read."""
+    custodian, reading = cluster.places[:2]
+    chain_id, node = cluster.genesis().chain_id, Node(custodian.name, custodian.socket, _TIMEOUT_S)
+    service_key = bytes.fromhex(node.get("/v1/status", Json)["service_key"])
+    patients, _ = enrol(chain_id, node, service_key, custodian.name, count)
+    grant = Grant(Provision(effect="permit", members=(reading.name,), actions=("read",), purposes=("TREAT",)), None)
+    post_and_wait(node, [signed(chain_id, each, "consent.grant", grant) for each in patients])
+    charts = []
+    with closing(_laboratory(cluster)) as laboratory:
+        for did in (encode_did(each.key) for each in patients):
+            numbers = [{"system": "urn:oid:2.999.1", "value": did[-12:]}, {"system": URI_SYSTEM, "value": did}]
+            made = laboratory.ask("/Patient", {"resourceType": "Patient", "identifier": numbers})
+            charts.append(Chart(did, made["id"]))
+    return charts
 
 
 def _drive(clients: Sequence[FhirClient], count: int, send: Callable[[FhirClient, int], object]) -> Figures:
@@ -179,7 +203,7 @@ class MainJob:
         self._history = history
         self._custodian, self._reading, *_ = cluster.places
         self._node = Node(self._custodian.name, self._custodian.socket, _TIMEOUT_S)
-        self._charts = self._new_charts(PATIENTS)
+        self._charts = new_charts(self._cluster, PATIENTS)
 
     def run(self, cases: Sequence[Case], tell: Callable[[str], None]) -> dict[str, Figures]:
         """Return the figures of these cases. ``bulk`` always runs, because it files what the others read."""
@@ -196,7 +220,7 @@ class MainJob:
         def send(client: FhirClient, number: int) -> None:
             self._file(client, self._charts[number % PATIENTS], "Observation", TRANSACTION_ENTRIES)
 
-        laboratory = self._laboratory()
+        laboratory = _laboratory(self._cluster)
         return self._measure(count, partial(_drive, [laboratory], count // TRANSACTION_ENTRIES, send))
 
     def posts(self) -> Figures:
@@ -205,7 +229,7 @@ class MainJob:
         def send(client: FhirClient, number: int) -> None:
             client.ask("/Observation", invented("Observation", self._charts[number % PATIENTS], number))
 
-        first = self._laboratory()
+        first = _laboratory(self._cluster)
         senders = [FhirClient(first.base, first.token) for _ in range(SENDERS)]
         return self._measure(POSTS, partial(_drive, senders, POSTS, send))
 
@@ -235,8 +259,8 @@ class MainJob:
 
     def chart(self) -> Figures:
         """Search for all records of a patient: first for the allergies, and then for the other types at once."""
-        (chart,) = self._new_charts(1)
-        with closing(self._laboratory()) as laboratory:
+        (chart,) = new_charts(self._cluster, 1)
+        with closing(_laboratory(self._cluster)) as laboratory:
             for kind, count in CHART.items():
                 self._file(laboratory, chart, kind, count)
         login = self._physician(0)
@@ -258,8 +282,8 @@ class MainJob:
 
     def history(self) -> Figures:
         """After a restart, file one result for a patient with a long file, and for one with a tenth of it."""
-        short, long = self._new_charts(2)
-        with closing(self._laboratory()) as laboratory:
+        short, long = new_charts(self._cluster, 2)
+        with closing(_laboratory(self._cluster)) as laboratory:
             self._file(laboratory, short, "Observation", self._history // 10)
             self._file(laboratory, long, "Observation", self._history)
         with uninterrupted():
@@ -271,7 +295,7 @@ class MainJob:
             laboratory.ask("/Observation", invented("Observation", chart, 0))
             return {}
 
-        with closing(self._laboratory()) as laboratory:
+        with closing(_laboratory(self._cluster)) as laboratory:
             for chart in self._charts[:8]:  # The node loads its code and its tables.
                 post(chart)
             small, large = (self._measure(1, partial(post, chart)) for chart in (short, long))
@@ -338,33 +362,12 @@ class MainJob:
         nodes = {each.name: cpu_seconds(each) for each in places}
         return nodes | {name: process_seconds(pid) for name, pid in gateways.items()}
 
-    def _laboratory(self) -> FhirClient:
-        described = describe_gateway(self._cluster, self._custodian)
-        return FhirClient(described["programs_fhir"], described["program_token"])
-
     def _physician(self, number: int) -> FhirClient:
         """Return a new login of a physician who is enrolled, and has read something before."""
         base, token = f"http://{self._reading.gateway}/fhir", partial(physician_token, self._cluster, self._reading)
         with closing(FhirClient(base, token(number))) as earlier:
             earlier.count(f"/AllergyIntolerance?patient.identifier={self._charts[0].did}")
         return FhirClient(base, token(number))
-
-    def _new_charts(self, count: int) -> list[Chart]:
-        """Register patients at the custodian, who let the other hospital read."""
-        chain_id, name = self._cluster.genesis().chain_id, self._custodian.name
-        service_key = bytes.fromhex(self._node.get("/v1/status", Json)["service_key"])
-        patients, _ = enrol(chain_id, self._node, service_key, name, count)
-        grant = Grant(
-            Provision(effect="permit", members=(self._reading.name,), actions=("read",), purposes=("TREAT",)), None
-        )
-        post_and_wait(self._node, [signed(chain_id, each, "consent.grant", grant) for each in patients])
-        charts = []
-        with closing(self._laboratory()) as laboratory:
-            for did in (encode_did(each.key) for each in patients):
-                numbers = [{"system": "urn:oid:2.999.1", "value": did[-12:]}, {"system": URI_SYSTEM, "value": did}]
-                made = laboratory.ask("/Patient", {"resourceType": "Patient", "identifier": numbers})
-                charts.append(Chart(did, made["id"]))
-        return charts
 
     @staticmethod
     def _file(laboratory: FhirClient, chart: Chart, kind: str, count: int) -> None:

@@ -251,6 +251,8 @@ class Gateway(Entrance):
 
     @route("GET /readyz", reveals=Reveals.NETWORK, anybody=True)
     async def _ready(self, _: Request) -> Response:
+        # A load balancer must learn at once that the node is gone.
+        await self._node.ask("", "GET", CONFIGURATION, Configuration)
         return json_reply({"ready": True})
 
     async def _configuration(self) -> Configuration:

@@ -37,6 +37,21 @@ async def test_a_stranger_learns_from_its_status_that_it_was_refused() -> None:
         assert not stranger.hears("ada")
 
 
+async def test_a_machine_that_cannot_write_to_its_disk_completes_no_connection() -> None:
+    everyone, attempts = members("ada", "ben"), []
+    nodes = [make_node(member, everyone) for member in everyone]
+
+    async def prove() -> None:
+        attempts.append(None)
+        raise OSError("the disk is gone")
+
+    nodes[0].network._transport.before_connection = prove
+    async with running(*nodes, meshed=False):
+        await until(lambda: len(attempts) >= 2)
+
+        assert [each.connected for each in nodes] == [[], []]
+
+
 async def test_another_key_at_a_peers_address_is_not_taken_for_the_peer() -> None:
     ada, ben = members("ada", "ben")
     impostor = make_node(Member("mallory", ben.port), [ada])
