@@ -109,6 +109,10 @@ def test_the_desk_adds_a_child_to_a_parents_account_and_the_child_takes_it_over_
         phone.press("#family button", "Kim Meyer")
         phone.see("#acts", "Kim Meyer")
         phone.press("nav a", "Sharing")
+        phone.see("main", "You are a parent or guardian")
+        phone.press("#no-research")
+        phone.press("#no-research-sure")
+        phone.see("#said", "No study can get these records")
         phone.press("#to-private")
         phone.press("#topic-hiv")
         phone.see("#said", "This topic is private now")
@@ -129,6 +133,14 @@ def test_the_desk_adds_a_child_to_a_parents_account_and_the_child_takes_it_over_
         phone.see("#topic-hiv[aria-checked=true]")
         phone.run("location.hash = 'helpers'")
         phone.see(f"[data-delegate='{acting['delegate']}']")
+        phone.run("location.hash = 'allowed'")
+        phone.see("main", "is a parent or guardian")
+        phone.press("#close-file summary")
+        phone.press("#close")
+        phone.press("#close-sure")
+        phone.see("#said", "The file is closed. Erasures asked for: 1")
+        phone.press("#close-file summary")
+        phone.see("#close-file", "This file is closed")
 
 
 def add_a_child(desk: Browser) -> None:
@@ -140,6 +152,7 @@ def add_a_child(desk: Browser) -> None:
     desk.press("#parent .choice", "birth certificate")
     desk.write("#parent [name=by]", "Carla Roth")
     desk.see("#parent .only-guard")
+    desk.see("#parent", "From the age of 14")
     check(desk)
     desk.press("#appoint")
     desk.see("#appointed", "Pia Meyer acts for Kim Meyer until March 1, 2038")

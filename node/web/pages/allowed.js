@@ -13,6 +13,8 @@ import { studyCard } from './research.js';
 import { isSwitch, stateOf, TOPICS } from './topics.js';
 import { doing, h, lead, menuItem, nothing, say, summary, sure as twice } from './view.js';
 
+const RESEARCH = 'HRESCH';
+
 export async function show(here) {
   const { me, names, patient } = here;
   const consents = await getAll(me, '/v1/consents', { patient }, 'consents', 'before');
@@ -39,7 +41,7 @@ export async function show(here) {
       h('a', { class: 'button', id: 'to-private', href: '#private' }, words('page.private'))),
     h('div', { class: 'stack part' },
       await openEmergencies(here), standing.length ? standing : nothing(words('allowed.none')), privateTopics(consents)),
-    ways(here), past.length > 0 && pastCards(here, past), await closing(here, consents, delegates),
+    ways(here), patient !== me.did && noResearch(here, consents), past.length > 0 && pastCards(here, past), await closing(here, consents, delegates),
   ];
 }
 
@@ -58,6 +60,21 @@ async function openEmergencies({ me, names, patient, offers }) {
 function privateTopics(consents) {
   const topics = TOPICS.filter((topic) => stateOf(topic, consents).isOn).map(({ name }) => words(`topic.${name}`));
   return topics.length > 0 && h('p', { class: 'card', id: 'private-now' }, words('ways.privateNow', { topics: listed(topics) }));
+}
+
+/** Only the patient can sign a research rule. Somebody who acts for them can exclude all research. */
+function noResearch(here, consents) {
+  const isAllResearch = ({ purposes, categories, tags, records, studies }) => String(purposes) === RESEARCH
+    && ![categories, tags, records, studies].flat().length;
+  const isExcluded = consents.some((each) => each.kind === 'exclusion' && isStanding(each) && isAllResearch(each.provision)
+    && !actorsOf(each.provision).length);
+  const exclude = doing(async () => {
+    say(words('app.signing'));
+    await excluding(here, { purposes: [RESEARCH] });
+    await here.show();
+    say(words('guardian.researchDone'));
+  });
+  return !isExcluded && h('div', { class: 'part' }, twice('no-research', words('guardian.research'), words('guardian.researchSure'), exclude));
 }
 
 /** The other pages of Sharing. */
