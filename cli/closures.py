@@ -67,9 +67,10 @@ def _freezes(found: Freezes, if_none: str) -> Answer:
 @click.option("--reason", help="How you know that. The hospital's node keeps it.")
 @reading
 def other_files(session: Session, patient: str, separate: str | None, reason: str | None) -> Answer:
-    """List the files that fitted the same emergency's search as a file without a key. Their exclusions apply to it.
+    """List the files that may be the same person's. Their exclusions apply to this one.
 
-    Separate two files only after the other hospital has confirmed that they belong to different people.
+    They fitted the same emergency's search, or their number has moved here. Separate two files only if you know that
+    they belong to different people.
     """
     if (separate is None) is not (reason is None):
         raise usage_error("--separate and --reason require each other", "--separate DID --reason TEXT")

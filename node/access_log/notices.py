@@ -36,7 +36,7 @@ class FileNotices:
 
     def _reads(self, record: bytes) -> Iterator[tuple[Line, str]]:
         """Yield a line for each time that a record was served, with the reader's role."""
-        ledger, what = self._context.ledger, "record, while it was in another patient's file"
+        ledger, what = self._context.ledger, "record, while it was in another file"
         after = ledger.history_from + 1 if ledger.history_from > 1 else 0
         for _, _, time_ms, outcome in outcomes_of(ledger, record, ledger.head.height, after=after):
             for event in single_events(outcome):

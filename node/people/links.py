@@ -16,7 +16,7 @@ from caretrace.protocol.consent import ExclusionSet
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import IdentityLinked
 from caretrace.protocol.signatures import SignatureError
-from node.contracts.entries import CONSENTS, CUSTODIANS, PEOPLE, RECORDS, Patient, acts_for, former_hospitals
+from node.contracts.entries import CUSTODIANS, PEOPLE, RECORDS, Patient, acts_for, former_hospitals
 from node.contracts.people import LINKS
 from node.contracts.record_state import load_holders, serving_members
 from node.contracts.signers import acting_names, load_signing_keys
@@ -25,7 +25,7 @@ from node.member.followers import CommittedBlock, unfinished_of
 from node.member.patient_follower import PatientFollower
 from node.member.peer_service import PeerService
 from node.member.threads import in_thread
-from node.people.other_files import OtherFiles, ProvenLink
+from node.people.other_files import OtherFiles, ProvenLink, has_exclusion
 from node.vault.data_keys import DataKeys
 from node.views.people import all_patients
 from node.views.rendering import chain
@@ -159,11 +159,7 @@ def _keeps_links(state: StateReader, member: str, patient: bytes) -> bool:
 def _holders_to_tell(state: StateReader, files: Sequence[bytes]) -> set[str]:
     """Return the members that hold records of one file, or may soon, while another file has an exclusion."""
     people = {did: person for did in files if isinstance(person := PEOPLE.get(state, did), Patient)}
-    excluding, members = set[bytes](), set[str]()
-    for did, person in people.items():
-        rules = chain(person.newest_consent, partial(CONSENTS.get, state), _ALL)
-        if any(rule.is_exclusion and rule.ended_ms is None for _, rule in rules):
-            excluding.add(did)
+    excluding, members = {did for did in people if has_exclusion(state, did)}, set[str]()
     for did, person in people.items():
         if excluding - {did}:
             members.update(acting_names((person.member, *CUSTODIANS.get(state, did)), state))

@@ -4,6 +4,7 @@
 """
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from threading import Lock
 from typing import Annotated, NamedTuple
 
@@ -11,9 +12,11 @@ import msgspec
 
 from caretrace.protocol.codec import Bytes32, Value
 from caretrace.protocol.declaring import StateReader
+from node.contracts.entries import CONSENTS, PEOPLE, Patient
 from node.contracts.people import LINKS
 from node.people.patient_names import Cause, Query
 from node.vault.data_keys import DataKeys
+from node.views.rendering import chain
 
 
 class ProvenLink(Value, frozen=True):
@@ -45,8 +48,9 @@ class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     """What a hospital knows about the other files of a file's person.
 
     Attributes:
-        namesakes: files that fitted the same search.
+        namesakes: files that fitted the same search, or whose number has moved to this one.
         separated: those of them that are another person's, with who has said so.
+        moved: records that came from one of them, each with its id there.
         compared_by: the hospitals that have answered for a search.
         told_of: the hospitals whose file without a key this patient's list names already.
     """
@@ -54,6 +58,7 @@ class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     links: tuple[ProvenLink, ...] = ()
     namesakes: tuple[bytes, ...] = ()
     separated: tuple[tuple[bytes, Cause], ...] = ()
+    moved: tuple[tuple[bytes, bytes], ...] = ()
     search: OpenSearch | None = None
     compared_by: frozenset[str] = frozenset()
     told_of: frozenset[str] = frozenset()
@@ -71,14 +76,19 @@ class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 class PersonsFiles(NamedTuple):
-    """A person's other files: ``linked`` by the person, or ``possible``; and the hospitals that may know of more."""
+    """A person's other files: ``linked`` by the person, or ``possible``; and the hospitals that may know of more.
+
+    ``moved`` is as in ``FileRelations``.
+    """
 
     linked: tuple[bytes, ...] = ()
     possible: tuple[bytes, ...] = ()
     unanswered: frozenset[str] = frozenset()
+    moved: tuple[tuple[bytes, bytes], ...] = ()
 
 
 _NONE = FileRelations()
+_CHANGING = Lock()
 
 
 class OtherFiles:
@@ -87,7 +97,6 @@ class OtherFiles:
     def __init__(self, data_keys: DataKeys) -> None:
         """Store them with the data keys, so that every backup has them."""
         self._rows = data_keys.rows("otherfiles")
-        self._changing = Lock()
 
     def relations(self, patient: bytes) -> FileRelations:
         """Return what is stored about one file."""
@@ -100,7 +109,7 @@ class OtherFiles:
 
     def change(self, patient: bytes, changed: Callable[[FileRelations], FileRelations]) -> None:
         """Replace what is stored about a file by the result of a function."""
-        with self._changing:
+        with _CHANGING:
             before = self.relations(patient)
             if (after := changed(before)) != before:
                 self._rows.put(patient, msgspec.msgpack.encode(after))
@@ -113,6 +122,15 @@ class OtherFiles:
 
         for did in link.files:
             self.change(did, added)
+
+    def add_source(self, patient: bytes, source: bytes, moved: tuple[tuple[bytes, bytes], ...] = ()) -> None:
+        """Store that a file has got the number of another one that may be the same person's, or records of it."""
+
+        def added(known: FileRelations) -> FileRelations:
+            namesakes = tuple(dict.fromkeys((*known.namesakes, source)))
+            return msgspec.structs.replace(known, namesakes=namesakes, moved=(*known.moved, *moved))
+
+        self.change(patient, added)
 
     def linked(self, state: StateReader, patient: bytes) -> tuple[list[bytes], list[ProvenLink]]:
         """Return a file and then all that active links join with it, directly or not; and these links."""
@@ -130,7 +148,14 @@ class OtherFiles:
             return PersonsFiles()
         linked, _ = self.linked(state, patient)
         possible = {did for namesake in own.possible_files for did in self.linked(state, namesake)[0]}
-        return PersonsFiles(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered)
+        return PersonsFiles(tuple(linked[1:]), tuple(possible - {*linked}), own.unanswered, own.moved)
+
+
+def has_exclusion(state: StateReader, patient: bytes) -> bool:
+    """Tell whether a patient has an exclusion that nobody has ended."""
+    person = PEOPLE.get(state, patient)
+    rules = chain(person.newest_consent if isinstance(person, Patient) else None, partial(CONSENTS.get, state), 1 << 40)
+    return any(rule.is_exclusion and rule.ended_ms is None for _, rule in rules)
 
 
 def adopt_relations(old: DataKeys, own: DataKeys) -> None:
@@ -141,7 +166,7 @@ def adopt_relations(old: DataKeys, own: DataKeys) -> None:
         def joined(known: FileRelations, theirs: FileRelations = theirs) -> FileRelations:
             more = {
                 name: tuple(dict.fromkeys((*getattr(known, name), *getattr(theirs, name))))
-                for name in ("links", "namesakes", "separated")
+                for name in ("links", "namesakes", "separated", "moved")
             }
             return msgspec.structs.replace(known, search=known.search or theirs.search, **more)
 

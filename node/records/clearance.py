@@ -79,9 +79,9 @@ class RecordClearance:
         if permit.requester == self.entry.patient:
             return ""
         if (permit.consent, permit.study, permit.case) == (None, None, None):
-            return self._in_other_files(partial(self._hides_from_delegate, state, permit, time_ms // 1000))
+            return self._in_other_files(state, partial(self._hides_from_delegate, state, permit, time_ms // 1000))
         about = (permit.requester, permit.purpose, time_ms // 1000, permit.study)
-        return self._in_other_files(partial(self._excludes_reader, state, *about, permit.case is not None))
+        return self._in_other_files(state, partial(self._excludes_reader, state, *about, permit.case is not None))
 
     def for_search(self, state: StateReader, reader: bytes, treatment: Treatment, time_s: int) -> str:
         """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
@@ -91,7 +91,9 @@ class RecordClearance:
             return self.closed
         ways = [(each, False) for each in treatment.purposes] + [(EMERGENCY_PURPOSE, True)] * treatment.is_emergency
         codes = {
-            self._in_other_files(partial(self._excludes_reader, state, reader, purpose, time_s, None, is_emergency))
+            self._in_other_files(
+                state, partial(self._excludes_reader, state, reader, purpose, time_s, None, is_emergency)
+            )
             for purpose, is_emergency in ways
         }
         return "" if "" in codes else IN_DOUBT if IN_DOUBT in codes else DENIED
@@ -107,7 +109,7 @@ class RecordClearance:
             wishes = (Request.of_member(member, action=each, purpose="TREAT", time_s=time_s) for each in _COPYING)
             return any(_is_excluded(state, entry, about_record(state, e, self.record, entry), known) for e in wishes)
 
-        return self._in_other_files(is_excluded)
+        return self._in_other_files(state, is_excluded)
 
     def for_study(self, state: StateReader, asked: Request) -> str:
         """Decide about a researcher's request in an export, which has no permit for each record."""
@@ -115,13 +117,13 @@ class RecordClearance:
             return code
         assert asked.practitioner is not None, "a researcher asks"
         about = (asked.practitioner, asked.purpose, asked.time_s, asked.study)
-        return self._in_other_files(partial(self._excludes_reader, state, *about, False))
+        return self._in_other_files(state, partial(self._excludes_reader, state, *about, False))
 
     def as_sensitive(self) -> "RecordClearance":
         """Return the clearance that the record would have with a sensitive label."""
         return dataclasses.replace(self, is_sensitive=True)
 
-    def _in_other_files(self, is_excluded: _IsExcluded) -> str:
+    def _in_other_files(self, state: StateReader, is_excluded: _IsExcluded) -> str:
         """Decide as if the record were in each other file.
 
         This member cannot read the topics in their rules. So each topic counts for each sensitive record.
@@ -130,8 +132,11 @@ class RecordClearance:
         if not any(files):
             return ""
 
+        own = {*load_versions(state, self.record), *self.known.together} if files.moved else set()
+        former = tuple(each for new, old in files.moved if new in own for each in load_versions(state, old))
+
         def applies(dids: Iterable[bytes], marks: tuple[bytes, ...]) -> bool:
-            known = replace(self.known, labels=(), suspected=(), together=(), marks=marks)
+            known = replace(self.known, labels=(), suspected=(), together=former, marks=marks)
             return any(is_excluded(replace(self.entry, patient=did, tags=()), known) for did in dids)
 
         if applies(files.linked, ()):

@@ -27,12 +27,13 @@ from node.fhir.file_formats import RESOURCE_BYTES_MAX, may_be_json, resource_in
 from node.fhir.people import numbers_named
 from node.fhir.topics import GENETICS
 from node.member.threads import in_thread
+from node.people.other_files import OtherFiles, has_exclusion
 from node.people.patient_names import Cause, RecordMove
 from node.records.classification import Topics, spread
 from node.records.deposits import About
 from node.records.filing import Filing, FilingParts, Storing, facts_with_names, show_person
 from node.records.filing_plan import FilingError, KnownRecords, Obstacle, PatientFile, Plan, plan_links, with_topics
-from node.records.held_records import Link, RecordLinks
+from node.records.held_records import Link, RecordLinks, denied_records
 from node.records.medicines import lacking_medicine, stored_json
 from node.records.record_identity import (
     Decision,
@@ -442,6 +443,7 @@ class NumberMover:
         """Move the numbers and records of a node's member."""
         self._parts = parts
         self._numbers = parts.patient_numbers
+        self._other_files = OtherFiles(parts.known.data_keys)
         self._filing = Filing(parts)
 
     async def move(self, wish: MoveWish, target: bytes, cause: Cause) -> MoveProgress:
@@ -455,6 +457,7 @@ class NumberMover:
         plan = await in_thread(self._plan, wish, target, numbers)
         left, moved, refused = dict.fromkeys(plan.moving), list[MovedRecord](), list[UnreadableRecord]()
         if not wish.dry_run:
+            await in_thread(self._keep_exclusions, target, numbers)
             await self._numbers.link(target, numbers, cause)
             end_s = trio.current_time() + PAGE_S
             while left and (not moved or trio.current_time() < end_s):
@@ -487,6 +490,25 @@ class NumberMover:
             detail, hint = f"this member knows no patient by {number}", "write the number as SYSTEM|VALUE"
             raise FilingError(Obstacle.UNKNOWN, "patient.unknown", detail, field="number", hint=hint)
         return owner
+
+    def _keep_exclusions(self, target: bytes, numbers: Sequence[str]) -> None:
+        """Let the exclusions of a file that loses these numbers apply to the target, if both may be one person's.
+
+        They are two people's if the file is frozen, or keeps another number of the same system.
+        """
+        state, systems = self._parts.ledger.state, {each.rpartition("|")[0] for each in numbers} - {""}
+        for source in {*filter(None, map(self._numbers.owner, numbers))} - {target}:
+            kept = {each.rpartition("|")[0] for each in self._numbers.numbers_of(source) if each not in numbers}
+            if has_exclusion(state, source) and not kept & systems and not self._parts.closures.freezes(source):
+                self._other_files.add_source(target, source)
+
+    def _keep_former_id(self, target: bytes, old: bytes, new: bytes) -> None:
+        """Let an exclusion of single records find one that has moved."""
+        state = self._parts.ledger.state
+        entry = RECORDS.get(state, old)
+        assert entry is not None, "a registered record has moved"
+        if entry.patient in self._other_files.relations(target).possible_files and denied_records(state, entry.patient):
+            self._other_files.add_source(target, entry.patient, ((new, old),))
 
     def _plan(self, wish: MoveWish, target: bytes, numbers: Sequence[str]) -> _MovePlan:
         """Sort the records of everybody who had these numbers wrongly. ``numbers`` are about to move."""
@@ -561,6 +583,7 @@ class NumberMover:
         await in_thread(self._numbers.keep_record_move, record, RecordMove(version))
         made = (await self._filing.move(version, target, content)).deposited
         assert made is not None, "the filing refuses a record that it does not add"
+        await in_thread(self._keep_former_id, target, record, made.record)
         await self._numbers.note_delivery([made.record], numbers)
         await in_thread(self._numbers.keep_record_move, record, RecordMove(version, made.record))
         return made.record

@@ -75,9 +75,27 @@ def test_after_move_number_no_version_opens_in_the_wrong_file_and_the_right_pati
     assert (record in versions, [desk.read(each, "wrong") for each in versions]) == (True, ["record.misfiled"] * 2)
     desk(move)
     looks = desk.network.run("audit", "patient", "anna", "--looks", "--node", "north").stdout
-    assert looks.count("while it was in another patient's file") == 1
+    assert looks.count("while it was in another file") == 1
     assert desk.read(moved["to"], "anna") == "ok"
     assert desk(f"patient export --as anna --out {desk.network.folder}/anna")["trail_complete"]
+
+
+def test_the_exclusion_of_a_record_follows_it_into_a_file_that_may_be_the_same_persons(desk: Desk) -> None:
+    record = desk.wrongly_claimed(4, "before")
+    desk.new_patient("after")
+    desk.network.ask("key", "new", "ben", "--kind", "practitioner", "--no-passphrase")
+    desk("practitioner enrol ben --role physician")
+    desk(f"consent exclude --patient before --record {record}")
+    desk("consent grant --patient after --to ben --purpose TREAT")
+    move = f"patient move-number {SYSTEM}|4 --to after --reason merged --all"
+
+    moved = desk(move)["moved"][0]["to"]
+
+    assert desk.read(moved, "ben --purpose TREAT") == "record.in_doubt"
+    assert "--separate" in desk.network.run(*move.split(), "--node", "north").stderr
+    (other,) = desk("patient other-files 4")["files"]
+    desk(f"patient other-files 4 --separate {other['patient']} --reason twins")
+    assert desk.read(moved, "ben --purpose TREAT") == "ok"
 
 
 def test_the_desk_sees_which_hospitals_have_not_compared_a_file_that_a_search_has_found(desk: Desk) -> None:
