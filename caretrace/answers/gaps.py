@@ -13,6 +13,7 @@ _CAUSES = {
     "not_copied": "{member} does not copy {what} from its EHR; ask that hospital",
     "identity": "{member} is not sure who the patient is in its EHR, so {what} may be missing; ask that hospital",
     "lost": "{member} has lost {what}, or they are damaged; ask that hospital",
+    "left": "{member} has left the network, and no other hospital has these {what}",
 }
 _UNKNOWN = "{member} has not given all {what}; ask that hospital"
 
@@ -21,7 +22,7 @@ class RecordGap(Struct, kw_only=True):
     """An answer may lack facts that the hospital ``member`` has. Treat a ``cause`` that you do not know as a gap too.
 
     The causes are ``copying``, ``outdated``, ``unreachable``, ``refused``, ``withheld``, ``not_copied``, ``identity``,
-    ``lost``, ``not_permitted``, ``not_searched`` and ``unknown``. ``types`` are FHIR types; none stand for all.
+    ``lost``, ``left``, ``not_permitted``, ``not_searched`` and ``unknown``. ``types`` are FHIR types; none mean all.
     ``as_of`` is when the hospital last read them from its EHR. ``records`` are those concerned, if the ledger has them.
     """
 

@@ -7,7 +7,7 @@
 
 import logging
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager
 from dataclasses import replace
 from datetime import date
@@ -93,6 +93,7 @@ from node.api.routes import (
 )
 from node.api.services import Services, made_by, mark_own
 from node.api.trail import named, take_turns
+from node.api.unserved import gaps_of_unserved
 from node.contracts.entries import MEMBERS, PEOPLE, RECORDS, Patient, present_name
 from node.contracts.people import LINKS_MAX
 from node.contracts.policy import UNDATED, show_day
@@ -176,8 +177,11 @@ class Records:
         patients = list(dict.fromkeys([did, *others]))
         question = Question(fresh=FRESH_KINDS, is_own=is_for_patient, is_export=is_for_patient and export)
         files = [await self._services.gaps.find(each, question) for each in (() if before else patients)]
-        found = await _page_of_records(request, self._services, patients, before, RECORDS_MAX if overview else limit)
-        found.incomplete = [gap for each in files for gap in each.gaps] or UNSET
+        gaps, is_seen = [gap for each in files for gap in each.gaps], _seen_by(request, self._services, did)
+        for each in () if before else patients:
+            gaps += await gaps_of_unserved(self._ledger.state, each, is_seen)
+        found = await _page_of_records(self._services, patients, is_seen, before, RECORDS_MAX if overview else limit)
+        found.incomplete = gaps or UNSET
         found.ehr_copies = [copy for each in files for copy in each.ehr_copies] or UNSET
         await mark_own(self._services, found.records)
         if not is_for_patient:
@@ -229,8 +233,18 @@ class Records:
         return RecordRelease(record=record, released=True)
 
 
+def _seen_by(request: Request, services: Services, patient: bytes) -> Callable[[bytes], Awaitable[bool]]:
+    """Return a function that tells whether a record is in the caller's list of a patient's records."""
+    is_permitted = seen_records(request, patient, services)
+
+    async def is_seen(record: bytes) -> bool:
+        return await is_permitted(record) and not await is_hidden(request, services, record, patient)
+
+    return is_seen
+
+
 async def _page_of_records(
-    request: Request, services: Services, patients: Sequence[bytes], before: str, limit: int
+    services: Services, patients: Sequence[bytes], is_seen: Callable[[bytes], Awaitable[bool]], before: str, limit: int
 ) -> RecordPage:
     """Return a page of the records of one patient, who may have several DIDs: at most ``limit`` of each, newest first.
 
@@ -240,12 +254,7 @@ async def _page_of_records(
         ProblemError: ``before`` names a record that is not in these lists.
     """
     state, shown, goes_on = services.ledger.state, [], False
-    is_permitted = seen_records(request, patients[0], services)
     last: dict[bytes, bytes] = {}
-
-    async def is_seen(record: bytes) -> bool:
-        return await is_permitted(record) and not await is_hidden(request, services, record, patients[0])
-
     for text in before.split(",") if before else ():
         raw = typed(IdKind.RECORD, text, "before")
         entry = RECORDS.get(state, raw)

@@ -138,8 +138,8 @@ class _Scan:
             found = await find_candidates(
                 self._asked, msgspec.structs.replace(self._request, after=reached, limit=limit)
             )
-            # A search by id lacks no other record, but the one that it names may be outdated.
-            gaps = [each for each in found.gaps if not self._named or each.as_of]
+            # A search by id lacks no other records, but those that it names may be outdated or gone.
+            gaps = [each for each in found.gaps if not self._named or each.as_of or self._named.keys() & each.records]
             result.gaps.add_of_sources(gaps, found.ehr_copies)
             await self._open([*found.sorted, *(found.unsorted if is_first else ())], result)
             result.matches = [each for each in result.matches if after is None or each[0] > after]

@@ -3,6 +3,7 @@
 import logging
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
 
@@ -17,10 +18,11 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.transaction import derived_id
 from node.api.services import Services, mark_own
+from node.api.unserved import gaps_of_unserved
 from node.contracts.access import why_withheld
 from node.contracts.entries import ACCESSES, CONSENTS, RECORDS, AccessEntry, RecordEntry, present_name
 from node.contracts.protocol import version_in_force
-from node.contracts.record_state import load_versions
+from node.contracts.record_state import load_kinds, load_versions
 from node.execution.quotas import Asker, room_for_refusals
 from node.fhir.elements import FhirError
 from node.fhir.search import DATES, DOCUMENT
@@ -49,7 +51,8 @@ from node.member.threads import in_thread
 from node.metrics import Metrics
 from node.records.access import NOT_LOGGED, CustodianUnreachableError, OpenedRead
 from node.records.record_search import Match, SearchRequest
-from node.source.lacks import Question
+from node.source.lacks import FRESH_KINDS, Question
+from node.source.occasions import kinds_of
 from node.views.access import Treatment, check_reads
 from node.views.record import show_record
 from node.views.rendering import show_time_ms
@@ -653,6 +656,8 @@ class JointReads:
         """
         purpose, of_patients = _purpose_of(who, request.purpose), defaultdict[bytes, list[str]](list)
         found, versions = dict[str, _Found](), dict[str, str]()
+        if request.newest and not request.is_search:
+            await self._ask_ehrs(who, request.records)
         for text in dict.fromkeys(request.records):
             try:
                 patient, versions[text] = self._locate(text, newest=request.newest)
@@ -682,6 +687,19 @@ class JointReads:
             patients=patients,
             versions={text: name for text, name in versions.items() if text not in refused},
         )
+
+    async def _ask_ehrs(self, who: Acting, records: Sequence[str]) -> None:
+        """Have the hospitals ask their EHRs again if allergies or medicines are read by their ids."""
+        services, kinds = self._services, defaultdict[bytes, set[str]](set)
+        state = services.ledger.state
+        for text in records:
+            # The read itself refuses an id that is not valid.
+            with suppress(LoginError):
+                if entry := RECORDS.get(state, record := typed(IdKind.RECORD, text, "record")):
+                    kinds[entry.patient].update(kinds_of(load_kinds(state, record, entry).categories, FRESH_KINDS))
+        for patient, fresh in kinds.items():
+            if fresh and Treatment(state, who.did, who.person, patient, services.wall_ms()).is_under_way:
+                await services.gaps.find(patient, Question(fresh=tuple(sorted(fresh))))
 
     async def _ids_of(self, patients: Iterable[bytes]) -> dict[str, str]:
         known = [await self._services.patient_numbers.find_patient(did=patient) for patient in patients]
@@ -777,6 +795,11 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
         raise LoginError(Failure.NOT_PERMITTED, "http.not_yours", detail)
     # Before the search: each record that is not reported as missing is then on this node's ledger.
     gaps, ehr_copies = await services.gaps.find(patient, Question(fresh=(asked.kind,)))
+
+    async def is_seen(record: bytes) -> bool:
+        return await in_thread(treatment.covers, record, reads_only=True)
+
+    gaps += await gaps_of_unserved(state, patient, is_seen)
     request = SearchRequest(
         patient=patient,
         reader=who.did,

@@ -1,14 +1,19 @@
 """A search leaves out in silence only what is not permitted or erased. Every other record that it lacks is a gap."""
 
+import httpx
 import pytest
+from msgspec.structs import replace
 
 from caretrace.protocol.ids import IdKind
+from node.api.app import create_app
 from node.api.replies import ProblemError
 from node.gateway.incomplete import GAP_EXTENSION, is_left_out
 from node.member.custodian import WithheldError
 from node.records.access import Gatekeeper
 from tests.node.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, result, store
+from tests.support.council import vote_out
 from tests.support.fhir_gateways import DID, PIA
+from tests.support.served import services_of
 
 ALLERGY = {"resourceType": "AllergyIntolerance", "patient": PATIENT, "code": {"text": "Cefazolin"}}
 
@@ -55,6 +60,21 @@ async def test_a_refusal_that_this_release_does_not_know_is_a_gap(north, south, 
 
     found, (gap,) = await search(south, "Observation")
     assert (found, gap["cause"], gap["code"], gap["record"]) == ([kept], "unknown", "record.of_the_future", refused)
+
+
+async def test_permitted_records_of_a_hospital_that_has_left_the_network_are_a_gap(north, south, chain, nodes):
+    allergy, other = await store(north, ALLERGY, result(1, "2025-01-01"))
+    chain.grant(PIA, replace(OF_SOUTH, categories=("allergy",)))
+    vote_out(chain, "north")
+    gap = {"member": "north", "cause": "left", "type": "AllergyIntolerance", "record": allergy, "code": "source.left"}
+
+    assert (await search(south, "AllergyIntolerance"), await search(south, "Observation")) == (([], [gap]), ([], []))
+    transport = httpx.ASGITransport(create_app(services_of(nodes["south"], chain)))
+    async with httpx.AsyncClient(transport=transport, base_url="http://node") as operator:
+        overview = await operator.get("/v1/records", params={"patient": DID["value"], "overview": "counts"})
+    assert [(each["cause"], {*each["records"]}) for each in overview.json()["incomplete"]] == [
+        ("left", {allergy, other})
+    ]
 
 
 def test_only_what_is_not_permitted_or_erased_is_left_out_whatever_the_status():

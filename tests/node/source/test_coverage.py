@@ -98,6 +98,18 @@ async def test_a_read_gets_the_allergy_that_was_entered_after_the_copy_and_many_
     )
 
 
+@pytest.mark.usefixtures("patient_readers")
+async def test_a_read_by_id_gets_the_corrected_prescription(town):
+    prescription = entry(MEDICINE, "m1", "Methotrexate")
+    await copy(town, prescription)
+    (first,), _ = await town.search(MEDICINE)
+    town.ehr.put(prescription | {"status": "stopped"})
+    age(town)
+
+    async with working(town):
+        assert (await town.gateway.ask("ito", "GET", f"/{MEDICINE}/{first['id']}"))["status"] == "stopped"
+
+
 async def test_if_the_ehr_is_slow_the_reader_gets_the_copy_and_its_age_and_the_next_one_the_answer(town, monkeypatch):
     await copy(town, PENICILLIN)
     town.ehr.put(entry(ALLERGY, "a2", "Cefazolin"))
