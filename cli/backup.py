@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import click
+from pyrage.x25519 import Identity
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from caretrace.keys.private_file import write_private
 from cli.command import Answer, Noun, Verb
-from cli.home import as_owner, as_owner_of_backups, home_option, load_genesis
+from cli.home import as_owner, as_owner_of_backups, home_option, load_genesis, running_pid
 from cli.layout import facts, table
 from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase, passphrase
 from cli.passphrases import Passphrases
@@ -23,7 +24,7 @@ from cli.progress import Progress
 from cli.session import home_of
 from cli.times import AGO
 from node.backup.archive import create_key, load_key, parse_recipient
-from node.backup.backups import CreatedBackup, open_records
+from node.backup.backups import CreatedBackup, open_records, restore_file
 from node.backup.backups import adopt as adopt_set
 from node.backup.backups import create as create_set
 from node.backup.backups import restore as restore_set
@@ -85,7 +86,8 @@ def create(folder: Path, recipients: tuple[str, ...], oldest_s: int, make_room: 
 
     The command adds new ciphertext to FOLDER/vault, and sealed keys and settings to FOLDER/datakeys and FOLDER/sets.
     It leaves out the ledger, because a node can fetch that from the other members. If the command is interrupted, run
-    it again. If the node's own vault is damaged, it shows the damage, with exit code 6.
+    it again. If the home has a missing or damaged file, the command names it, backs up the rest, and
+    ends with exit code 6.
 
     Old backups contain the keys of records that were erased since: delete them within weeks.
     """
@@ -197,8 +199,13 @@ def verify(folder: Path, key_file: Path | None, node_passphrase_file: Path | Non
 @click.option("--key", "key_file", metavar="FILE", type=FILE, required=True, help="The key that opens backups.")
 @click.option("--set", "name", metavar="NAME", help="The backup to restore.  [the newest]")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder to create; it must not exist, or be empty.")
+@click.option(
+    "--file", metavar="NAME", help="Only put this file back into a stopped node's home, such as trade/book.db."
+)
 @passphrase
-def restore(folder: Path, key_file: Path, name: str | None, home: Path | None, passphrases: Passphrases) -> Answer:
+def restore(
+    folder: Path, key_file: Path, name: str | None, home: Path | None, file: str | None, passphrases: Passphrases
+) -> Answer:
     """Restore a node's home from a backup.
 
     When you start the node, it fetches the ledger from the other members, destroys records that were erased since, and
@@ -208,6 +215,8 @@ def restore(folder: Path, key_file: Path, name: str | None, home: Path | None, p
     place, backups = home_of(home), Backups(folder)
     chosen = name or backups.newest()
     identities = load_key(key_file, lambda: passphrases.of(key_file.name))
+    if file:
+        return _restore_file(backups, chosen, identities, place, file)
     with Progress("restored", "ciphertexts") as progress:
         restored = restore_set(backups, chosen, identities, place, progress.tell)
     write_private(restored_file(place), f"{chosen}\n".encode(), replace=True)
@@ -229,6 +238,19 @@ def restore(folder: Path, key_file: Path, name: str | None, home: Path | None, p
         mend = f"caretrace vault verify --backup {shlex.quote(str(folder / 'vault'))} {home_option(place.path)}"
         words += f"\nThen look for the missing records in the ciphertext of older backups: {mend}"
     return _answer_with_damage(fields, missing | restored.missing_files, words)
+
+
+def _restore_file(backups: Backups, newest: str, identities: Sequence[Identity], home: Home, name: str) -> Answer:
+    config = load_config(home, os.environ)
+    if running_pid(home):
+        raise usage_error(f"a node runs in {home.path}", f"caretrace stop {home_option(home.path)}")
+    with as_owner(home.path):
+        chosen, aside = restore_file(backups, newest, identities, home, config, name)
+    fields = {"backup": chosen, "member": config.name, "home": str(home.path), "file": name}
+    words = f"{name} lacks what came after that backup. Start the node, and type: caretrace health"
+    if aside:
+        words += f"\nThe file that was there is now {aside}. It may have personal data: remove it soon."
+    return _answer_with_damage(fields, {}, words)
 
 
 def _check_no_home(folder: Path, home: Home, config: Config) -> None:

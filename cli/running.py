@@ -297,12 +297,27 @@ def peers(session: Session) -> Answer:
     return Answer({"peers": fields.get("peers")}, _peer_table(part_of(fields, "peers", list[_Peer])))
 
 
+_LOSSES = ("records_missing", "files_damaged")
+
+
 @click.command(cls=Verb, example="caretrace health --node north && echo well")
+@click.option("--ready", "only_ready", is_flag=True, help="Check only readiness, as /readyz does. Use this in probes.")
 @reading
-def health(session: Session) -> Answer:
-    """Check whether a node is ready: exit code 0, or 8 with the reasons."""
+def health(session: Session, only_ready: bool) -> Answer:
+    """Check that a node is ready and has lost nothing: exit code 0, or 8 with the reasons."""
     reasons = session.node.why_not_ready()
     fields: dict[str, Any] = {"ready": not reasons}
     if reasons:
         fields["why_not"] = reasons
-    return Answer(fields, facts(fields.items()), exit_code=Exit.UNHEALTHY if reasons else Exit.OK)
+    text = facts(fields.items())
+    if lost := [] if only_ready else _losses(session):
+        fields["lost"] = lost
+        text += "".join(f"\n\n{each.get('what')}\n  do: {each.get('do')}" for each in lost)
+    return Answer(fields, text, exit_code=Exit.UNHEALTHY if reasons or lost else Exit.OK)
+
+
+def _losses(session: Session) -> list[Json]:
+    """Return the duties that name a loss."""
+    status = session.node.get("/v1/status", Json)
+    duties = part_of(status, "duties", list[Json]) if "duties" in status else []
+    return [each for each in duties if each.get("kind") in _LOSSES]

@@ -1,6 +1,7 @@
 """Opens every SQLite file of a node or gateway: private to its user, synced at every commit, and with a version."""
 
 import os
+import secrets
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager
@@ -58,6 +59,7 @@ class FileSchema:
             version = self._version(file, path)
             if not file.execute("PRAGMA page_count").fetchone()[0]:
                 file.execute(f"PRAGMA page_size = {self.page_bytes}")
+                file.execute(f"PRAGMA application_id = {secrets.randbelow((1 << 31) - 1) + 1}")
             for pragma in (f"journal_mode = {self.journal}", "synchronous = FULL", *self.pragmas):
                 file.execute(f"PRAGMA {pragma}")
             if version == 0:
@@ -161,6 +163,16 @@ def damage_of(path: Path) -> str:
             return str(error)
         raise
     return "" if found == b"ok" else str(found.decode(errors="replace").splitlines()[-1])
+
+
+def identity_of(path: Path) -> int:
+    """Return the random number that a file got when it was created, and that its copies have too; 0 before 0.7.0.
+
+    Raises:
+        sqlite3.Error: the file cannot be read.
+    """
+    with closing(_connect_existing(path)) as file:
+        return int(file.execute("PRAGMA application_id").fetchone()[0])
 
 
 def _connect_existing(path: Path) -> sqlite3.Connection:

@@ -40,6 +40,8 @@ tests:
       - {series: 'caretrace_backup_due{instance="north"}', values: "0x5 1x70 0x10"}
       - {series: 'caretrace_backup_failed{instance="north"}', values: "0x5 1x70 0x10"}
       - {series: 'caretrace_records_refused{instance="north"}', values: "0x5 1x70 0x10"}
+      - {series: 'caretrace_files_damaged{instance="north"}', values: "0x5 1x70 0x10"}
+      - {series: 'caretrace_closed_in_doubt{instance="north"}', values: "0x5 1x70 0x10"}
       - {series: 'caretrace_records_missing{instance="north"}', values: "0x5 1x70 0x10"}
       - {series: 'caretrace_older_programs{instance="north"}', values: "0x5 1x70 0x10"}
       - {series: 'caretrace_storage_usable{instance="north"}', values: "1x5 0x70 1x10"}
@@ -98,6 +100,24 @@ tests:
               summary: "north has records that are missing or damaged."
               action: "caretrace vault verify --fetch lists them, and fetches copies from other members."
       - {eval_time: 80m, alertname: CareTraceRecordsMissing, exp_alerts: []}
+      - {eval_time: 4m, alertname: CareTraceFilesDamaged, exp_alerts: []}
+      - eval_time: 7m
+        alertname: CareTraceFilesDamaged
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: north}
+            exp_annotations:
+              summary: "north has files that are missing or damaged, or a full disk."
+              action: "caretrace health names each one, and says what to do."
+      - {eval_time: 80m, alertname: CareTraceFilesDamaged, exp_alerts: []}
+      - {eval_time: 4m, alertname: CareTraceClosedInDoubt, exp_alerts: []}
+      - eval_time: 7m
+        alertname: CareTraceClosedInDoubt
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: north}
+            exp_annotations:
+              summary: "north closes more records of a patient than the patient meant."
+              action: "caretrace status names the patient, and says what to do."
+      - {eval_time: 80m, alertname: CareTraceClosedInDoubt, exp_alerts: []}
       - {eval_time: 4m, alertname: CareTraceRecordsRefused, exp_alerts: []}
       - eval_time: 7m
         alertname: CareTraceRecordsRefused

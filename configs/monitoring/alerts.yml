@@ -134,6 +134,18 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has records that are missing or damaged."
           action: "caretrace vault verify --fetch lists them, and fetches copies from other members."
+      - alert: CareTraceFilesDamaged
+        expr: caretrace_files_damaged > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has files that are missing or damaged, or a full disk."
+          action: "caretrace health names each one, and says what to do."
+      - alert: CareTraceClosedInDoubt
+        expr: caretrace_closed_in_doubt > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} closes more records of a patient than the patient meant."
+          action: "caretrace status names the patient, and says what to do."
       - alert: CareTraceRecordsRefused
         expr: caretrace_records_refused > 0
         labels: {severity: ticket}

@@ -453,6 +453,19 @@ class OwnLog(DeliveryStore):
         except sqlite3.Error as error:
             raise LogError(f"the access log in {self._files.folder} cannot be read: {error}") from None
 
+    def missing_seals(self) -> list[int]:
+        """Return the confirmed seals that no month has, although they have neither expired nor were given up."""
+        if not self._has_patients():
+            return []
+        with self._using():
+            missing = {*range(self._note("expired", -1) + 1, self._note("settled", -1) + 1)}
+            for first, last in self._lost():
+                missing.difference_update(range(first, last + 1))
+            for month in self._files.months():
+                with self._files.month(month) as file:
+                    missing.difference_update(number for (number,) in file.execute("SELECT number FROM seals"))
+        return sorted(missing)
+
     def _lost(self) -> tuple[tuple[int, int], ...]:
         return tuple(self._files.people.execute("SELECT first, last FROM lost ORDER BY first"))
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from pathlib import Path
+from secrets import token_hex
 from tempfile import TemporaryDirectory
 from typing import IO, NamedTuple
 
@@ -32,6 +33,7 @@ from node.backup.archive import (
     place_in,
     remove_unneeded_months,
     seal,
+    unpack,
     unpack_all,
     write_archive,
 )
@@ -43,6 +45,7 @@ from node.backup.sets import (
     StoreCopy,
     digest_of,
     move_restored_log,
+    name_in_archive,
     name_in_home,
 )
 from node.backup.store_copy import copy_store, damaged_store_files, remove_unneeded_store_files, restore_store
@@ -50,6 +53,7 @@ from node.config import BucketSettings, Config, Home, parse_config
 from node.vault.data_keys import DataKey, DataKeys
 from node.vault.errors import BlobDamagedError, BlobNotFoundError, VaultError, VaultFullError, VaultUnreachableError
 from node.vault.folder import BlobFolder, Folder
+from node.vault.inventory import Inventory, kind_of_file
 from node.vault.mounts import MARKER, mounts_of
 from node.vault.rows import BLOB, RECORD, shared
 from node.vault.small_files import move_restored_files
@@ -58,7 +62,7 @@ from node.vault.store_files import StoreFiles, StorePlace, count_rows, has_row, 
 from node.vault.tombstones import FILE as TOMBSTONES
 from node.vault.tombstones import TombstoneFile
 from node.vault.vault import Vault
-from storage.files import note_lost_votes
+from storage.files import make_folder, note_lost_votes, rename_durably
 from storage.sqlite import damage_of
 
 # --- Creating ---------------------------------------------------------------------------------------------------------
@@ -144,7 +148,8 @@ def _write_set(
     name, place = now.strftime(TIME_FORMAT), StorePlace.of(home, config)
     months = SharedMonths(backups, recipients, now.timestamp())
     # Files, then rows, then ciphertext: a file may become a row, and a key has its ciphertext already.
-    lacks: dict[str, str] = {}
+    lost = Inventory(home, config).lost(f"{now:%Y-%m}")
+    lacks = {name_in_archive(each): "it is missing, or was replaced by a new file" for each in lost}
     write = partial(write_archive, home=home, config=config, months=months, lacks=lacks)
     digest, size_bytes = _seal_home(backups.sealed_file(name), recipients, write)
     stored = None if is_unused(place) else copy_store(place, backups, recipients)
@@ -450,6 +455,42 @@ def restore(
     write_private(home.config_file, settings, replace=True)
     (home.path / _MARKER).unlink()
     return RestoredHome(config.name, content.ciphertexts - len(missing), missing | lost, months)
+
+
+def restore_file(
+    backups: Backups, newest: str, identities: Sequence[x25519.Identity], home: Home, config: Config, name: str
+) -> tuple[str, Path | None]:
+    """Put one file back into the home of a stopped node, from the last set up to ``newest`` that has it.
+
+    Return that set, and where the file that was in its place is now.
+
+    Raises:
+        BackupError: no set has such a file, or the backups are of another member.
+    """
+    content, entry = backups.load(newest), name_in_archive(name)
+    if content.member != config.name:
+        raise BackupError("backup.other_home", f"{backups.folder} has the backups of {content.member}")
+    path, chosen = Inventory(home, config).path_of(name), backups.last_with(entry, newest)
+    if kind_of_file(name) is None or ".." in name or chosen is None:
+        raise BackupError("backup.not_found", f"no backup has a file {name}: type a name that caretrace health shows")
+    _check_mounted(home, config)
+    make_folder(path.parent)
+    with TemporaryDirectory(prefix=".backup-", dir=path.parent) as scratch:
+        unpacked = Path(scratch, path.name)
+        unpack(backups, chosen, identities, lambda _: lambda _: unpacked, only=entry)
+        if not unpacked.exists():
+            raise BackupError("backup.not_found", f"the backup {chosen} has no file {name}: choose another with --set")
+        with unpacked.open("rb") as file:
+            os.fsync(file.fileno())
+        aside = home.path / "replaced" / f"{path.name}.{token_hex(4)}" if path.exists() else None
+        # SQLite would apply the old file's journal to the new one.
+        for ending in ("-wal", "-shm", "-journal", ""):
+            if aside and Path(f"{path}{ending}").exists():
+                make_folder(aside.parent)
+                shutil.move(f"{path}{ending}", f"{aside}{ending}")
+            Path(f"{path}{ending}").unlink(missing_ok=True)
+        rename_durably(unpacked, path)
+    return chosen, aside
 
 
 def _check_empty(home: Home, config: Config, name: str) -> None:

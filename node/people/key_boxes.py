@@ -7,10 +7,11 @@ Only a newer list of the patient replaces it, so neither hospital can destroy th
 import logging
 import sqlite3
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
+from itertools import islice
 from pathlib import Path
 from typing import Annotated, Literal, NamedTuple
 from urllib.parse import urlsplit
@@ -82,7 +83,7 @@ class KeyBoxStore:
 
     def __init__(self, path: Path, store: Store) -> None:
         """Use a file, which is created with the first list."""
-        self._path = path
+        self.path = path
         self._rows = SecretRows(store, "boxes")
 
     def load(self, patient: bytes) -> bytes:
@@ -134,7 +135,7 @@ class KeyBoxStore:
 
     def uses(self, patient: bytes) -> dict[bytes, BoxUse]:
         """Return what is noted about a patient's boxes, by their places."""
-        if not self._path.exists():
+        if not self.path.exists():
             return {}
         with self._opened() as file:
             rows = file.execute("SELECT place, made_on, used_s, used_on FROM uses WHERE patient = ?", (patient,))
@@ -182,7 +183,7 @@ class KeyBoxStore:
 
     def remove_remains(self) -> None:
         """Leave nothing of the moved lists in the file."""
-        remove_remains(self._path, _TABLES)
+        remove_remains(self.path, _TABLES)
 
     def unpack(self) -> None:
         """Move all lists back into the file, for release 0.5.0."""
@@ -201,11 +202,33 @@ class KeyBoxStore:
             return signed, missed
         if (row := self._row(patient)) and sha256(row.signed).digest() != digest:
             # The file is older than the store: a crash came between both writes, or a backup copied it first.
-            with self._opened() as file:
-                file.execute("BEGIN IMMEDIATE")
-                if row := self._row(patient):
-                    self._index(file, patient, row, "IGNORE")
+            row = self._index_again(patient)
         return (row.signed, row.missed) if row else (b"", b"")
+
+    def _index_again(self, patient: bytes) -> _Row | None:
+        with self._opened() as file:
+            file.execute("BEGIN IMMEDIATE")
+            if row := self._row(patient):
+                self._index(file, patient, row, "IGNORE")
+        return row
+
+    def complete_index(self) -> Iterator[None]:
+        """Add the lists that the file lacks or has outdated. This yields after each list, so callers can pause."""
+        rows = self._rows.items()
+        while some := dict(islice(rows, ROWS_AT_ONCE)):
+            marks = ", ".join("?" * len(some))
+            query = f"SELECT patient, digest FROM lists WHERE patient IN ({marks})"  # noqa: S608
+            indexed = {row[0]: row[1] for row in self._select(query, *some)}
+            for patient, content in some.items():
+                if indexed.get(patient) != sha256(msgspec.msgpack.decode(content, type=_Row).signed).digest():
+                    self._index_again(patient)
+                yield
+
+    def drop_index(self) -> None:
+        """Remove a damaged file, unless it may still have the lists of release 0.5.0. Only its notes are lost."""
+        if any(self._rows.items()):
+            for ending in ("-journal", ""):
+                Path(f"{self.path}{ending}").unlink(missing_ok=True)
 
     def _row(self, patient: bytes) -> _Row | None:
         content = self._rows.get(patient)
@@ -217,13 +240,13 @@ class KeyBoxStore:
         file.execute("DELETE FROM missed WHERE patient = ?", (patient,))
 
     def _select(self, query: str, *values: bytes | str | int) -> list[tuple[bytes, ...]]:
-        if not self._path.exists():
+        if not self.path.exists():
             return []
         with self._opened() as file:
             return file.execute(query, values).fetchall()
 
     def _opened(self) -> AbstractContextManager[sqlite3.Connection]:
-        return transaction(self._path, _TABLES)
+        return transaction(self.path, _TABLES)
 
 
 # --- Key boxes --------------------------------------------------------------------------------------------------------

@@ -48,6 +48,7 @@ from node.contracts.policy import DAY_MAX, UNDATED, RecordFacts, days_of
 from node.contracts.record_state import (
     KINDS,
     VERSIONS_MAX,
+    is_owed,
     join_kinds,
     known_by,
     load_holders,
@@ -174,6 +175,11 @@ class HeldRecords:
     def has_returned(self, record: bytes) -> bool:
         """Tell whether a lost version was sent again, and is here as a later version."""
         return has_returned(self._ledger.state, self._data_keys, record, self.knowledge().outline)
+
+    def must_erase(self, record: bytes) -> bool:
+        """Tell whether this member still has to carry out the erasure of a record."""
+        state = self._ledger.state
+        return any(is_owed(state, record, name) for name in all_names(self._custodian.member, state))
 
     def knowledge(self) -> "Knowledge":
         """Return what this member knows now, for a request about several records."""

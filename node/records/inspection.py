@@ -88,8 +88,12 @@ class Inspection:
             damage = look()
             if damage and source and self._put_back(record, entry, source):
                 damage = look()
-            damaged += [damage] if damage and not self._held.has_returned(record) else []
+            damaged += [damage] if damage and not self._is_no_loss(record) else []
         return damaged
+
+    def _is_no_loss(self, record: bytes) -> bool:
+        """Tell whether a record that does not open was sent again, or is being erased."""
+        return self._held.has_returned(record) or self._held.must_erase(record)
 
     def _mend(self, backup: Path, tell: Callable[[], None]) -> None:
         """Put back the rows that a backup has, and accept the bucket that the settings name."""

@@ -15,7 +15,7 @@ import msgspec
 from nacl.utils import random
 
 from caretrace.answers.product import Product
-from caretrace.keys.encryption import open_at_rest, seal_at_rest
+from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
 from caretrace.protocol import gs1
 from caretrace.protocol.codec import Bytes16, Bytes32, Form, MemberName, Uint, Value, encode, tagged_digest
 from caretrace.protocol.declaring import StateReader
@@ -273,6 +273,20 @@ class StockStore:
         """
         ((sealed,),) = self._rows("SELECT sealed FROM keys WHERE public = ?", public)
         return open_at_rest(self._custodian.encryption_secrets, sealed, public)
+
+    def damaged_keys(self) -> list[bytes]:
+        """Return the keys whose seeds do not open."""
+        damaged = []
+        for public, sealed in self._rows("SELECT CAST(public AS BLOB), CAST(coalesce(sealed, '') AS BLOB) FROM keys"):
+            try:
+                open_at_rest(self._custodian.encryption_secrets, sealed, public)
+            except SealError:
+                damaged.append(public)
+        return damaged
+
+    def has_holding(self, holding: bytes) -> bool:
+        """Tell whether this member has ever noted a holding."""
+        return bool(self._rows("SELECT 1 FROM holdings WHERE holding = ?", holding))
 
     def known_series(self) -> list[bytes]:
         """Return the series of which this member has, has decommissioned or has implanted packs."""

@@ -150,6 +150,14 @@ class Store:
                     except RowDamagedError:
                         yield slot, after, None
 
+    def is_damaged(self, tag: bytes) -> bool:
+        """Tell whether the row with a tag exists and does not open."""
+        try:
+            self._repairing(self._tagged, tag)
+        except RowDamagedError:
+            return True
+        return False
+
     def _rows_after(self, after: bytes, end: bytes) -> list[tuple[bytes, int, bytes, bytes]]:
         query = """SELECT tag, slot, sealed, (SELECT tag FROM items WHERE slot = entry.slot)
             FROM items AS entry WHERE tag > ? AND tag < ? ORDER BY tag LIMIT ?"""

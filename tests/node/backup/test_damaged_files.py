@@ -7,8 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from node.config import Home
+from node.backup.backups import restore_file
+from node.backup.sets import BackupError
+from node.config import Home, load_config
+from node.vault.inventory import Inventory
 from node.vault.rows import KEY_BYTES, NAMES_KEY, seal_row
+from storage.sqlite import FileSchema
 from tests.support.backed_up import Hospital
 from tests.support.stored import PAGE_BYTES, flip, flip_in_index, pages_of, slot_of, store_in
 
@@ -54,6 +58,36 @@ def test_a_damaged_database_is_named_and_comes_back_from_the_last_backup_that_ha
     assert first.name in restored.missing_files[name]
     with closing(sqlite3.connect(tmp_path / "other" / name)) as file:
         assert file.execute("SELECT count(*) FROM things WHERE name LIKE 'thing 49_'").fetchone()[0] == 10
+
+
+def test_a_missing_book_is_named_by_every_backup_until_it_is_put_back(north: Hospital) -> None:
+    config, book = load_config(north.home, {}), north.home.path / "trade" / "book.db"
+    Inventory(north.home, config).update("2026-11")
+    first = north.back_up()
+    north.book.close()
+    book.unlink()
+
+    named = [list(north.back_up(day).damaged) for day in (1, 99)]
+    FileSchema("").open(book).close()  # As the next start does.
+    named.append(list(north.back_up(100).damaged))
+    chosen, aside = restore_file(
+        north.backups, north.backups.newest(), [north.identity], north.home, config, "trade/book.db"
+    )
+
+    assert (named, chosen, aside.exists()) == ([["trade/book.db"]] * 3, first.name, True)
+    assert (north.back_up(101).damaged, first.name in north.backups.names()) == ({}, False)
+    with closing(sqlite3.connect(book)) as file:
+        assert file.execute("SELECT seed FROM keys").fetchall() == [("a key that holds goods",)]
+
+
+@pytest.mark.parametrize("name", ["mail.db", "config.toml", "keys/node.key", "staff/../../elsewhere"])
+def test_only_a_file_of_the_inventory_that_a_backup_has_is_put_back(north: Hospital, name: str) -> None:
+    made = north.back_up()
+
+    with pytest.raises(BackupError) as refused:
+        restore_file(north.backups, made.name, [north.identity], north.home, load_config(north.home, {}), name)
+
+    assert refused.value.code == "backup.not_found"
 
 
 def test_damaged_tombstones_do_not_stop_a_backup(north: Hospital) -> None:

@@ -1,0 +1,169 @@
+"""Looks for everything that a home has lost apart from records, which ``node.records.sampling`` looks for.
+
+It compares the files with their inventory every 15 seconds. At each start and once a day, it reads all databases and
+all rows of the store.
+"""
+
+import logging
+import shutil
+import sqlite3
+from collections.abc import Iterable
+from contextlib import suppress
+from itertools import islice
+from typing import TypeVar
+
+import trio
+
+from node.access_log.files import month_of
+from node.config import Home
+from node.member.threads import in_thread
+from node.people.key_boxes import KeyBoxStore
+from node.runtime.parts import Parts, wall_ms
+from node.runtime.store_watch import CHECK_EVERY_S, StoreWatch
+from node.supply_chain.lost_goods import LostGoods
+from node.vault.errors import DataKeyDamagedError, VaultError
+from node.vault.inventory import Inventory, Loss, restore_advice
+from node.vault.mounts import written_folders
+from node.vault.rows import BLOB, INDEX, RECORD, tags_of
+from node.vault.store import ROWS_AT_ONCE
+
+log = logging.getLogger("caretrace.custody")
+
+T = TypeVar("T")
+
+LOOK_EVERY_S = 15.0
+PAUSE_S = 0.2
+"""After each 500 rows, so that readers and the ledger get the processor."""
+ROOM_BYTES_MIN = 1 << 20
+_CHECKED_ELSEWHERE = tuple(tags_of(kind)[0] for kind in (RECORD, BLOB, INDEX))
+"""Samples find damaged records, and the node builds a damaged index of facts again."""
+_MEND = "caretrace vault verify --backup FOLDER/vault"
+
+
+class HomeWatch:
+    """Keeps the list of one home's losses up to date."""
+
+    def __init__(self, parts: Parts, home: Home) -> None:
+        """Compare the files with their inventory once, so that the node never reports a lost file as good."""
+        self._parts = parts
+        self._inventory = Inventory(home, parts.config)
+        self._folders = written_folders(home, parts.config)
+        self._boxes = KeyBoxStore(home.key_boxes_file, parts.store)
+        self._goods = LostGoods(parts.config.name, parts.trade.book, parts.trade.serials)
+        self._damaged_rows: dict[bytes, int] = {}
+        self._damaged_files: dict[str, Loss] = {}
+        self._incomplete: list[Loss] = []
+        self._looking = trio.Lock()
+        self.losses = list(self._update_inventory().values())
+        """What is lost or damaged, except what the operator has accepted."""
+
+    async def run(self) -> None:
+        """Watch until cancelled."""
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(StoreWatch(self._parts.store).run)
+                nursery.start_soon(self._read_daily)
+                nursery.start_soon(self._look_after_catching_up)
+                while True:
+                    await self.look()
+                    await trio.sleep(LOOK_EVERY_S)
+        finally:
+            self._update_inventory()
+
+    async def _look_after_catching_up(self) -> None:
+        await self._parts.has_reached_others.wait()
+        for _ in range(3):  # The serial numbers of missed commissions arrive a little later.
+            await self.look()
+            await trio.sleep(1)
+
+    async def _read_daily(self) -> None:
+        while True:
+            await self.read_all()
+            await trio.sleep(CHECK_EVERY_S)
+
+    async def look(self) -> None:
+        """Do the quick checks, and repeat those that have failed."""
+        async with self._looking:
+            losses = await in_thread(self._look, reads_only=True)
+        for loss in (each for each in losses if each not in self.losses):
+            log.error("%s; %s", loss.what, loss.do)
+        self.losses = losses
+
+    async def read_all(self) -> None:
+        """Read all databases and rows. Build the index of the key boxes again if it lacks something."""
+        self._damaged_files = await in_thread(self._inventory.damaged, reads_only=True)
+        with suppress(VaultError):  # Readiness names a store that cannot be used.
+            if self._boxes.path.name in self._damaged_files:
+                await in_thread(self._boxes.drop_index)
+            await _slowly(self._boxes.complete_index())
+        self._incomplete = await in_thread(self._find_incomplete, reads_only=True)
+        await self.look()
+        with suppress(VaultError):
+            rows = ((tag, slot) if not row else None for slot, tag, row in self._parts.store.scan())
+            self._damaged_rows = {tag: slot for tag, slot in await _slowly(rows) if tag[:4] not in _CHECKED_ELSEWHERE}
+        await self.look()
+
+    def _update_inventory(self) -> dict[str, Loss]:
+        return self._inventory.update(month_of(wall_ms()))
+
+    def _look(self) -> list[Loss]:
+        if self._damaged_files:
+            self._damaged_files = self._inventory.damaged(self._damaged_files)
+        files = self._update_inventory() | self._damaged_files
+        losses = [*files.values(), *self._incomplete, *self._in_store(), *self._full_disks()]
+        if not self._parts.trade_problem and not any(name.startswith("trade/") for name in self._damaged_files):
+            with suppress(sqlite3.Error):  # The daily check names the file.
+                losses += self._goods.find(self._parts.context.state)
+        accepted = self._inventory.accepted()
+        losses = [each for each in losses if each.line not in accepted]
+        self._inventory.publish(losses)
+        return losses
+
+    def _in_store(self) -> list[Loss]:
+        losses = []
+        with suppress(VaultError):
+            try:
+                self._parts.data_keys.find_names_key()
+            except DataKeyDamagedError:
+                losses.append(Loss("", "the store has lost the key that finds patients' names and numbers", _MEND))
+            what = "row {} of the store is damaged; it held a name, a key, or a note about a patient"
+            rows = (slot for tag, slot in self._damaged_rows.items() if self._parts.store.is_damaged(tag))
+            losses += [Loss(f"row {slot}", what.format(slot), _MEND) for slot in rows]
+        return losses
+
+    def _find_incomplete(self) -> list[Loss]:
+        """Find what SQLite cannot: a file that is an old copy, and a changed value."""
+        losses = []
+        # A file that cannot be read at all is named already.
+        with suppress(VaultError):
+            if seals := self._parts.own_log.missing_seals():
+                what = f"own_log/ lacks the lines of {len(seals)} hourly seals: a month is missing, or is an old copy"
+                losses.append(Loss(f"seals {seals[0]} to {seals[-1]}", what, restore_advice("own_log/YYYY-MM.db")))
+        own = f"staff/{self._parts.config.name}"
+        if self._inventory.path_of(own).exists() and not self._parts.staff.of(self._parts.config.name).time_ms:
+            losses.append(Loss("", f"{own} is damaged; it held this hospital's list of staff", restore_advice(own)))
+        with suppress(sqlite3.Error):
+            for key in self._parts.trade.book.damaged_keys():
+                what = "a key of goods in trade/book.db is damaged, so these goods cannot be shipped or dispensed"
+                losses.append(Loss(f"key of goods {key.hex()}", what, restore_advice("trade/book.db")))
+        return losses
+
+    def _full_disks(self) -> list[Loss]:
+        losses = {}
+        for path in self._folders.values():
+            with suppress(OSError):  # Readiness names a missing disk.
+                if shutil.disk_usage(path).free < ROOM_BYTES_MIN:
+                    what = f"the disk of {path} is full, so the node cannot store or erase there"
+                    losses[path.stat().st_dev] = Loss("", what, "free some space; the node continues by itself")
+        return list(losses.values())
+
+
+async def _slowly(steps: Iterable[T | None]) -> list[T]:
+    """Run blocking steps in a thread, with pauses. Return their results, except None."""
+    rest, found = iter(steps), list[T]()
+    while True:
+        some = await in_thread(lambda: list(islice(rest, ROWS_AT_ONCE)), reads_only=True)
+        found += [each for each in some if each is not None]
+        if len(some) < ROWS_AT_ONCE:
+            return found
+        await trio.sleep(PAUSE_S)

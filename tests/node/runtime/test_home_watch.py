@@ -1,0 +1,249 @@
+"""Each kind of file of a home is removed, cut, changed and set back. Nothing is lost, or the loss is named."""
+
+import re
+import shutil
+import sqlite3
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, closing, contextmanager
+from fnmatch import fnmatchcase
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from node.access_log.files import month_of
+from node.access_log.lines import Line
+from node.config import Config, Home
+from node.mail.mailer import MailStore
+from node.people.key_boxes import KeyBoxStore
+from node.runtime import home_watch
+from node.runtime.home_watch import HomeWatch
+from node.runtime.ledger import OpenLedger, open_ledger
+from node.runtime.parts import Parts, wall_ms
+from node.runtime.status import NodeStatus
+from node.vault.errors import VaultError
+from node.vault.inventory import ACCEPTED, KINDS, MISSING, Inventory, kind_of_file
+from node.vault.tombstones import TombstoneFile
+from storage.sqlite import FileDamagedError
+from tests.support.live_node import sealing_secret
+from tests.support.small_ledger import of_member, service
+from tests.support.source_tree import ROOT
+from tests.support.stored import damage_row, flip
+from tests.support.wired_nodes import make_genesis
+
+GENESIS = make_genesis()
+CONFIG = Config(name="north", listen=("/ip4/127.0.0.1/tcp/0",))
+MONTH = f"own_log/{month_of(wall_ms())}"
+STORE, ROW_KEYS = "vault/store/store.db", "datakeys/caretrace.keys"
+PLAIN = [
+    "keys/retired-0123.key",
+    "keys/source.pem",
+    f"logins/{'ab' * 32}",
+    "logins/journal-2026-01.jsonl",
+    "staff/east",
+]
+DATABASES = [
+    *("trade/book.db", "trade/events.db", "trade/serials.db", "own_log/people.db", MONTH),
+    *("mail.db", "key_boxes.db", "tombstones.db"),
+]
+OTHERS = {
+    "config.toml genesis.json keys/node.key data/* network.invite network.recovery": "a start needs or checks them",
+    "card.json keys/appointed.json keys/members.json keys/node.next.key network.addresses": "the members have them",
+    "*.used */caretrace-folder inventory.json backup.json older_programs.json restored": "notes about other files",
+    "run run/* sent_mail adopted keys logins staff own_log": "temporary, or folders",
+    "drafts.db atna.db": "they belong to the gateway, which has no home",
+}
+"""What the sweep leaves out, with the reason."""
+
+
+@contextmanager
+def parts_of(folder: Path) -> Iterator[Parts]:
+    keys = {"node": of_member("north", "node").seed, "service": service("north").seed}
+    keys["encryption"] = sealing_secret(of_member("north", "encryption"))
+    with closing(open_ledger(folder / "data", GENESIS)) as ledger:
+        parts = Parts(Home(folder), CONFIG, GENESIS, keys, OpenLedger(ledger, None))
+        with closing(parts.trade), closing(parts.capture), closing(parts.own_log), closing(parts.store):
+            yield parts
+
+
+def use(folder: Path, number: int) -> None:
+    """Store something in each kind of file."""
+    home, patient = Home(folder), bytes([number]) * 32
+    with parts_of(folder) as parts:
+        parts.data_keys.keep_known(patient, b"a name")
+        parts.trade.book.new_key()
+        KeyBoxStore(home.key_boxes_file, parts.store).keep(patient, "", b"boxes", [patient], b"")
+        MailStore(home.mail_file, parts.custodian, parts.store).expire(0)
+        TombstoneFile(folder).add("north", [patient])
+        line = Line(time_ms=wall_ms(), who="ben", name="", act="read", what="", purpose="", outcome="", source="kis")
+        parts.own_log.add([("kis|1", line)], wall_ms())
+        parts.own_log.confirm(parts.own_log.prepare(number, wall_ms()).number, b"receipt")
+    for name in PLAIN:
+        (folder / name).parent.mkdir(exist_ok=True)
+        (folder / name).write_text("content")
+    Inventory(home, CONFIG).update(month_of(wall_ms()))
+
+
+@pytest.fixture(scope="module")
+def homes(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A used ``home``, and an ``older`` copy of it."""
+    folder = tmp_path_factory.mktemp("homes")
+    (folder / "home").mkdir()
+
+    async def fill() -> None:
+        use(folder / "home", 0)
+        shutil.copytree(folder / "home", folder / "older")
+        use(folder / "home", 1)
+
+    trio.run(fill)
+    return folder
+
+
+@pytest.fixture
+def home(homes: Path, tmp_path: Path) -> Path:
+    return shutil.copytree(homes / "home", tmp_path / "home")
+
+
+@asynccontextmanager
+async def watched(folder: Path) -> AsyncIterator[tuple[Parts, HomeWatch]]:
+    with parts_of(folder) as parts:
+        watch = HomeWatch(parts, Home(folder))
+        await watch.read_all()
+        yield parts, watch
+
+
+async def complaints(folder: Path) -> str:
+    """Start a node's parts. Return what stops the start, or what ``health`` would say."""
+    try:
+        async with watched(folder) as (parts, watch):
+            parts.store.check_database()
+            if not watch.losses:
+                boxes = KeyBoxStore(Home(folder).key_boxes_file, parts.store)
+                for patient in (bytes(32), b"\x01" * 32):
+                    assert (parts.data_keys.find_known(patient), boxes.find(patient)) == (b"a name", b"boxes")
+            return "\n".join(f"{each.what}: {each.do}" for each in watch.losses)
+    except (FileDamagedError, VaultError) as error:
+        return str(error)
+
+
+def cut(path: Path) -> None:
+    path.write_bytes(path.read_bytes()[: path.stat().st_size // 2] if path.suffix in (".db", ".keys") else b"")
+
+
+def change(path: Path) -> None:
+    """Change a bit in the head of a database's last page, or in the middle of another file."""
+    size_bytes, page_bytes = path.stat().st_size, 8192 if path.name == "store.db" else 4096
+    flip(path, size_bytes - page_bytes if path.suffix == ".db" else 70 if path.suffix == ".keys" else size_bytes // 2)
+
+
+def set_back(path: Path, older: Path) -> None:
+    shutil.copyfile(older, path)
+
+
+DAMAGES: dict[str, Callable[[Path, Path], None]] = {
+    "removed": lambda path, _: path.unlink(),
+    "cut": lambda path, _: cut(path),
+    "changed": lambda path, _: change(path),
+    "set back": set_back,
+}
+NOTHING_LOST = {
+    *((name, "removed") for name in ("trade/serials.db", "tombstones.db")),  # The other members have them.
+    *((name, "set back") for name in ("trade/serials.db", "tombstones.db")),
+    *(("key_boxes.db", damage) for damage in DAMAGES),  # The store has the boxes.
+    (STORE, "changed"),
+}
+NOT_WATCHED = {
+    *((name, "set back") for name in ("trade/events.db", "mail.db", "own_log/people.db", *PLAIN)),
+    ("trade/book.db", "set back"),  # Only the ledger shows that: test_lost_goods.py.
+    *((name, "changed") for name in PLAIN if kind_of_file(name).form == "plain"),  # Their readers check them.
+}
+CASES = [(name, damage) for name in (*DATABASES, *PLAIN, STORE, ROW_KEYS) for damage in DAMAGES]
+
+
+@pytest.mark.parametrize(("name", "damage"), [case for case in CASES if case not in NOT_WATCHED])
+async def test_damage_costs_nothing_or_is_named(home: Path, homes: Path, name: str, damage: str) -> None:
+    DAMAGES[damage](home / name, homes / "older" / name)
+
+    said = await complaints(home)
+
+    if (name, damage) in NOTHING_LOST:
+        assert said == ""
+    elif name == ROW_KEYS:
+        assert re.search("caretrace.keys|the store", said)
+    else:
+        assert ("own_log/" if damage == "set back" and name == MONTH else name) in said
+
+
+async def test_a_whole_home_has_no_loss(home: Path) -> None:
+    assert await complaints(home) == ""
+
+
+def test_no_kind_of_file_stays_outside_the_sweep(home: Path) -> None:
+    paths = (getattr(Home(home), name) for name, value in vars(Home).items() if isinstance(value, property))
+    names = {str(path.relative_to(home)) for path in paths if isinstance(path, Path)}
+    names |= {str(path.relative_to(home)) for path in home.rglob("*") if path.is_file()}
+    in_source = {name for path in ROOT.glob("node/**/*.py") for name in re.findall(r'"(\w+\.db)"', path.read_text())}
+    swept, others = {name for name, _ in CASES}, " ".join(OTHERS).split()
+
+    assert {kind_of_file(name) for name in (*DATABASES, *PLAIN)} == set(KINDS)
+    assert [name for name in names - swept if not any(fnmatchcase(name, each) for each in others)] == []
+    assert in_source - {Path(name).name for name in swept} - {*others} == set()
+
+
+async def test_a_lost_book_stays_named_after_a_restart_until_it_is_back_or_its_loss_is_accepted(
+    home: Path, homes: Path
+) -> None:
+    book = home / "trade" / "book.db"
+    book.unlink()
+    said = [await complaints(home) for _ in "12"]
+    new = book.read_bytes()
+    shutil.copyfile(homes / "older" / "trade" / "book.db", book)
+    said.append(await complaints(home))
+    book.write_bytes(new)
+    said.append(await complaints(home))
+    shutil.copyfile(home / MISSING, home / ACCEPTED)
+    said.append(await complaints(home))
+    book.unlink()
+    said.append(await complaints(home))
+
+    assert ["--file trade/book.db" in each for each in said] == [True, True, False, True, False, True]
+
+
+async def test_a_month_that_has_expired_is_not_missed(home: Path) -> None:
+    inventory, old = Inventory(Home(home), CONFIG), shutil.copyfile(home / MONTH, home / "own_log" / "2001-01.db")
+    inventory.update("2001-02")
+    old.unlink()
+
+    assert (list(inventory.lost("2001-02")), inventory.update("2101-02")) == (["own_log/2001-01.db"], {})
+
+
+async def test_a_changed_key_of_goods_is_named(home: Path) -> None:
+    with closing(sqlite3.connect(book := home / "trade" / "book.db")) as file:
+        (sealed,) = file.execute("SELECT sealed FROM keys").fetchone()
+    flip(book, book.read_bytes().index(sealed) + 40)
+
+    assert "a key of goods in trade/book.db is damaged" in await complaints(home)
+
+
+async def test_a_damaged_row_is_named_until_it_is_mended(home: Path, homes: Path) -> None:
+    with parts_of(home) as parts:
+        damage_row(parts.store.place, parts.data_keys._known(bytes(32)))
+
+    async with watched(home) as (parts, watch):
+        (loss,) = watch.losses
+        with closing(sqlite3.connect(homes / "older" / STORE)) as copy:
+            parts.store.mend(copy.execute("SELECT slot, sealed FROM items"))
+        await watch.look()
+
+    assert ("vault verify --backup" in loss.do, watch.losses) == (True, [])
+
+
+async def test_a_full_disk_is_a_duty(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(home_watch, "shutil", SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=4096)))
+
+    with parts_of(home) as parts:
+        status = NodeStatus(parts, Home(home))
+        await status.duty_watch.home_watch.look()
+
+        assert [(each.kind, "is full" in each.what) for each in status.duties()] == [("files_damaged", True)]
