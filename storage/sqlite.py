@@ -129,11 +129,14 @@ def compact(file: sqlite3.Connection) -> bool:
     return empty_log(file)
 
 
-def empty_log(file: sqlite3.Connection) -> bool:
-    """Move the write-ahead log into its file, and empty it. Return False at once if a reader still needs the log."""
+def empty_log(file: sqlite3.Connection, *, keeps_space: bool = False) -> bool:
+    """Move the write-ahead log into its file, and empty it. Return False at once if a reader still needs the log.
+
+    Later commits are faster if the log ``keeps_space``, because its file need not grow again.
+    """
     file.execute("PRAGMA busy_timeout = 0")
     try:
-        return not file.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]
+        return not file.execute(f"PRAGMA wal_checkpoint({'RESTART' if keeps_space else 'TRUNCATE'})").fetchone()[0]
     finally:
         file.execute(f"PRAGMA busy_timeout = {BUSY_S * 1000:.0f}")
 

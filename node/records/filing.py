@@ -53,6 +53,7 @@ from node.records.filing_plan import (
     with_topics,
 )
 from node.records.held_records import HeldRecords, RecordLinks
+from node.records.lost_records import filled_by
 from node.records.medicines import lacking_medicine, stored_json, with_medicine
 from node.records.patient_check import has_uncompared, stranger_in
 from node.records.record_identity import SEVERAL, How, merges_in
@@ -413,9 +414,28 @@ class Filing:
         """Store a content as a new record, or as the correction that its sender names."""
         twins = await self._twins(delivery, len(delivery.content))
         about, guesses = await self._filed(delivery, twins)
+        delivery, about = await in_thread(self._filling, delivery, about, len(delivery.content))
         remember = partial(self._remember, delivery, twins)
         made = await self._parts.deposits.take(_pieces_of(delivery.content), about, remember=remember)
         return await self._added(made, about, guesses)
+
+    def _filling(self, delivery: Delivery, about: About, size_bytes: int) -> tuple[Delivery, About]:
+        """Make a new content the next version of the lost record that it is, if there is one. This blocks.
+
+        Raises:
+            FilingError: the patient has erased that record.
+        """
+        known = self._parts.known
+        if about.amends or not (lost := known.lost.of(about.patient, known.index_of(about.patient))):
+            return delivery, about
+        file = PatientFile(known, about.patient)
+        found = filled_by(lost, self._parts.deposits.completed(about), {size_bytes}, delivery.facts.moment)
+        found = [each for each in found if file.ids(known.first_of(each))[-1] == each]
+        for erased in map(known.first_of, filter(known.is_erased, found)):
+            raise _error_of_erasure(erased, f"the patient has erased a record of this kind, day and length ({erased})")
+        if not found:
+            return delivery, about
+        return changed(delivery, about=replace(delivery.about, amends=found[0])), replace(about, amends=found[0])
 
     async def _twins(self, delivery: Delivery, size_bytes: int) -> Twins:
         """Find the records that a new one repeats.
@@ -479,6 +499,7 @@ class Filing:
             if not once:
                 twins = await self._twins(delivery, size_bytes)
                 about, guesses = await self._filed(delivery, twins)
+                delivery, about = await in_thread(self._filling, delivery, about, size_bytes)
                 return about
             # Wait for the turn only now, so that nobody waits for a client that sends slowly.
             await turn.enter_async_context(self._turns.wait(about.patient))

@@ -11,10 +11,7 @@ from node.supply_chain.serials import Serials
 from node.supply_chain.stock import StockStore
 from node.vault.inventory import Loss
 
-_ADVICE = (
-    "without their key they cannot be shipped or dispensed; put back a newer trade/book.db, "
-    "or recall the packs and commission them with new serial numbers"
-)
+_ADVICE = "they cannot be shipped or dispensed without their key: put back a newer trade/book.db, if you have one"
 
 
 class LostGoods:

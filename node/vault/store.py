@@ -331,7 +331,12 @@ class Store:
         with store_errors(), self._writing:
             if not self._files or not (database := self._files.writer) or not self._files.are_in_place():
                 return True
-            return empty_log(database)
+            if not empty_log(database, keeps_space=True):
+                return False
+            # Only the next write makes the old frames void. This one can be lost.
+            with _transaction(database, sync=False):
+                write_note(database, "emptied", self.writes)
+            return True
 
     def check_database(self) -> None:
         """Read the whole database, compare its index with its rows, and build it again if it is damaged.

@@ -151,12 +151,25 @@ async def test_another_content_does_not_fill_a_lost_record(play: Play) -> None:
     assert missing(play) == {lost["k"]}
 
 
-async def test_a_record_that_was_erased_after_the_backup_does_not_return(play: Play) -> None:
+@pytest.mark.parametrize("once", ["true", "false"])
+@pytest.mark.parametrize("size_bytes", [100, 2 << 20])
+async def test_a_lost_file_that_is_added_again_fills_its_record_once(play: Play, once: str, size_bytes: int) -> None:
+    content = b"\x89PNG\r\n\x1a\n".ljust(size_bytes, b"\0")
+    with lost_afterwards(play):
+        lost = (await add(play, content))["record"]
+
+    again, other = await add(play, content, once=once), await add(play, content[:-1] + b"x", once=once)
+
+    assert (again["amends"], other.get("amends"), missing(play)) == (lost, None, set())
+
+
+@pytest.mark.parametrize("once", ["true", "false"])
+async def test_a_record_that_was_erased_after_the_backup_does_not_return(play: Play, once: str) -> None:
     with lost_afterwards(play):
         record = parse_typed_id("r", (await add(play, b"A letter", once="true"))["record"])
         assert play.chain.do("record.request_erasure", RequestErasure(record), [play.patients["ada"]]).code == "ok"
 
-    assert (await add(play, b"A letter", once="true"))["code"] == "record.erased"
+    assert (await add(play, b"A letter", once=once))["code"] == "record.erased"
 
 
 async def test_damaged_links_close_more_and_not_less_also_after_the_next_report(play: Play) -> None:

@@ -115,13 +115,16 @@ def test_a_store_that_cannot_be_built_again_says_so_and_calls_nothing_absent(
     assert dict(store.rows(strict=True)) == ROWS
 
 
-def test_after_a_checkpoint_a_damaged_write_ahead_log_costs_no_row(store: Store, tmp_path: Path) -> None:
-    store.change({"test-ff": b"new"})
+@pytest.mark.parametrize("frame", range(6))
+def test_after_a_checkpoint_a_damaged_write_ahead_log_costs_no_row(store: Store, tmp_path: Path, frame: int) -> None:
+    for content in (b"old", b"new"):
+        store.change({"test-ff": content})
 
     assert store.checkpoint()
 
-    killed = shutil.copytree(tmp_path / "home", tmp_path / "killed", ignore=shutil.ignore_patterns("*-wal", "*-shm"))
+    killed = shutil.copytree(tmp_path / "home", tmp_path / "killed", ignore=shutil.ignore_patterns("*-shm"))
     with closing(store_in(killed)) as again:
+        flip(Path(f"{again.place.database}-wal"), frame * PAGE_BYTES + 5000)
         assert again.get("test-ff") == b"new"
 
 
