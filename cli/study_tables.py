@@ -123,7 +123,6 @@ class DataSet:
     ) -> Json:
         """Replace the tables, and return the manifest. ``names`` are the hospitals' names for codes."""
         new, left_out, pseudonyms = self._new_folder(), Counter[str](), list[str]()
-        gaps = Counter[tuple[str, ...]]()
         try:
             with ExitStack() as files:
                 tables = _Tables(new, files)
@@ -132,7 +131,6 @@ class DataSet:
                     tables.add(pseudonym, by_hospital)
                     for views in by_hospital.values():
                         left_out.update(views.reasons)
-                        gaps.update({(gap.member, gap.cause, *gap.types) for gap in views.incomplete})
         except BaseException:
             # They may have rows of a patient who withdraws before the next attempt.
             shutil.rmtree(new)
@@ -143,10 +141,6 @@ class DataSet:
         about["unknown_units"] = sorted(
             name.removeprefix(UNIT_PREFIX) for name in names if name.startswith(UNIT_PREFIX)
         )
-        about["incomplete"] = [
-            {"member": member, "cause": cause, "types": types, "patients": count}
-            for (member, cause, *types), count in sorted(gaps.items())
-        ]
         return self._finish(new, pseudonyms, about, about["transactionTime"])
 
     def keep_only(self, remaining: Collection[str], time: str) -> Json:

@@ -8,6 +8,7 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
+from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.declaring import StateReader
 from node.contracts.entries import PEOPLE, RECORDS, Patient, StudyEntry, acts_for, present_name
 from node.contracts.record_state import load_versions
@@ -18,7 +19,7 @@ from node.member.context import MemberContext
 from node.records.labels import CHAIN_LENGTH_MAX
 from node.research.criteria import age_band, facts_of, meets
 from node.research.deidentify import UNIT_PREFIX, Deidentifier, Resource
-from node.research.sealed_views import LockedViews, Part, PatientViews, lock_views
+from node.research.sealed_views import LockedViews, Part, PatientViews, gap_names, lock_views
 from node.research.study_records import StudyRecords, day_of
 from node.views.rendering import chain
 
@@ -29,18 +30,20 @@ PART_BYTES_MAX = 512 * 1024
 PART_MS_MAX = 8000
 """A part takes no further patient after this time, because an object store may be slow."""
 PATIENT_VIEWS_MAX = 10_000
+_DAMAGED = "damaged records"
 NAMES_MAX = 1000
 SHARING_MIN = 5
 """A hospital's name for a code passes only if so many patients have it. Then it does not name one of them."""
 
 
 class ExportedPatient(NamedTuple):
-    """A patient with their secret for the study, and the hospital that has given it."""
+    """A patient with their secret for the study, the hospital that has given it, and what their file lacks here."""
 
     pseudonym: str
     did: bytes
     secret: bytes
     hospital: str
+    gaps: Sequence[RecordGap] = ()
 
 
 class ExportParts:
@@ -66,17 +69,19 @@ class ExportParts:
             VaultUnreachableError, WithheldError: the records or the hospital's table of codes cannot be read now.
         """
         locked, names, until_ms = list[LockedViews](), Counter[tuple[str, str]](), self._context.wall_ms() + PART_MS_MAX
-        records = size_bytes = 0
+        records, size_bytes, gaps = 0, 0, list[Sequence[RecordGap]]()
         for patient in islice(patients, bisect_right(patients, after, key=lambda each: each.pseudonym), None):
             is_full = records >= PART_RECORDS_MAX or size_bytes >= PART_BYTES_MAX or self._context.wall_ms() > until_ms
             if locked and is_full:
-                return Part(nonce, after, locked[-1].pseudonym, tuple(locked), _shared(names))
+                return Part(nonce, after, locked[-1].pseudonym, tuple(locked), _shared(names) + gap_names(gaps))
             if self.is_released(state, study_id, study, patient):
                 one, deidentifier, count = self._locked(state, study_id, study, patient)
                 locked.append(one)
+                lost = RecordGap(member=self._context.member, cause="lost", types=[])
+                gaps.append([*patient.gaps, lost] if deidentifier.left_out[_DAMAGED] else patient.gaps)
                 names.update(deidentifier.names)
                 records, size_bytes = records + 1 + count, size_bytes + 512 + len(one.locked)
-        return Part(nonce, after, None, tuple(locked), _shared(names))
+        return Part(nonce, after, None, tuple(locked), _shared(names) + gap_names(gaps))
 
     def is_released(self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient) -> bool:
         """Tell whether a patient's trail has a valid line. This node's ledger decides, not the hospital's word."""
@@ -121,7 +126,7 @@ class ExportParts:
             if source and self._records.may_be_private(state, study_id, record, entry, source):
                 continue
             if source is None:
-                by.left_out["damaged records" if is_own else "records of a hospital that has left the network"] += 1
+                by.left_out[_DAMAGED if is_own else "records of a hospital that has left the network"] += 1
             elif source.get("resourceType") != "Medication" and (
                 view := by.view(load_versions(state, record)[0], source)
             ):

@@ -6,12 +6,13 @@ asks the patients' hospitals for their secrets. Answers to the researcher are si
 
 import logging
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Annotated, Literal
 
 import msgspec
 from msgspec.structs import replace
 
+from caretrace.answers.gaps import RecordGap
 from caretrace.protocol.codec import Bytes16, Bytes32, DecodeError, Form, Uint, Value, encode
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.refusals import refusal_of
@@ -33,6 +34,10 @@ from node.vault.errors import VaultError
 log = logging.getLogger("caretrace.custody")
 
 RUNS_KEPT = 4
+COPYING_S = 10.0
+"""How long an export waits for the EHR. The copying goes on, so a later export gets more."""
+
+CopyFiles = Callable[[Sequence[bytes], Collection[str], float], Awaitable[Mapping[bytes, Sequence[RecordGap]]]]
 
 
 class ExportRequest(Value, frozen=True):
@@ -61,7 +66,11 @@ _SECRETS: Form[_Secrets] = Form(_Secrets, PLACES_TOGETHER * 72)
 
 
 class Exports:
-    """Answers for this member's patients and records, and asks other members for a researcher here."""
+    """Answers for this member's patients and records, and asks other members for a researcher here.
+
+    Attributes:
+        copy_files: copies some categories of patients' files from the hospital's EHR, and returns what they still lack.
+    """
 
     def __init__(
         self,
@@ -77,6 +86,7 @@ class Exports:
         self._lines = lines
         self._parts = parts
         self._foreseen = foreseen
+        self.copy_files: CopyFiles | None = None
         self._runs = OrderedDict[tuple[bytes, bytes], list[ExportedPatient]]()
 
     async def ask(self, member: str, request: ExportRequest) -> bytes:
@@ -170,7 +180,8 @@ class Exports:
                     each for each in secrets if PEOPLE.get(state, each[0]) and hospital_of(state, each[0]) == hospital
                 )
                 found |= {did: ExportedPatient(pseudonym_of(secret), did, secret, hospital) for did, secret in own}
-        self._runs[run] = patients = sorted(found.values())
+        gaps = await self.copy_files([*found], study.terms.categories, COPYING_S) if self.copy_files else {}
+        self._runs[run] = patients = sorted(each._replace(gaps=gaps.get(did, ())) for did, each in found.items())
         if len(self._runs) > RUNS_KEPT:
             self._runs.popitem(last=False)
         return patients

@@ -5,7 +5,8 @@ I/O, so wallets use it too. docs/spec/studies.md describes the bytes.
 """
 
 import zlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from decimal import Decimal
 from hashlib import sha256
@@ -67,6 +68,7 @@ def _preimage(chain_id: bytes, subject: bytes, body: bytes) -> bytes:
 
 Pseudonym = Annotated[str, msgspec.Meta(pattern=r"\Ap[0-9a-f]{16}\Z")]
 _VIEWS_BYTES_MAX = 32 << 20
+_GAP = "gap:"
 _ONLY_NEWER = "records with codes that only a newer CareTrace reads"
 
 
@@ -103,7 +105,7 @@ class PatientViews(msgspec.Struct):
     """What one custodian has about one patient.
 
     Programs of 0.6.0 read only ``resources``. A view in ``newer`` has codes that they do not know, and replaces the
-    one with its id. ``incomplete`` says what the custodian may lack.
+    one with its id.
     """
 
     age: str
@@ -111,7 +113,6 @@ class PatientViews(msgspec.Struct):
     resources: list[dict[str, Any]]
     left_out: dict[str, int]
     newer: list[dict[str, Any]] = []
-    incomplete: list[RecordGap] = []
 
     @classmethod
     def of(cls, age: str, sex: str, views: Sequence[dict[str, Any]], left_out: Mapping[str, int]) -> Self:
@@ -142,13 +143,29 @@ class LockedViews(Value, frozen=True):
 
 
 class Part(Value, frozen=True, tag="part"):
-    """A custodian's patients after a pseudonym, in their order, and the names that many of them have for a code."""
+    """A custodian's patients after a pseudonym, in their order, and the names that many of them have for a code.
+
+    Programs of 0.6.0 reject another field, and ignore names that they do not need. So ``names`` also has the gaps.
+    """
 
     nonce: Bytes16
     after: str
     next: Pseudonym | None
     patients: tuple[LockedViews, ...]
     names: tuple[tuple[str, str], ...]
+
+    def gaps(self, member: str) -> Iterator[tuple[RecordGap, int]]:
+        """Yield what the custodian may lack, and for how many of these patients."""
+        for name, count in self.names:
+            if name.startswith(_GAP):
+                cause, *types = name.removeprefix(_GAP).split(" ")
+                yield RecordGap(member=member, cause=cause, types=types), int(count) if count.isdecimal() else 1
+
+
+def gap_names(gaps: Iterable[Iterable[RecordGap]]) -> tuple[tuple[str, str], ...]:
+    """Return the gaps of some patients as ``names`` of a part."""
+    counts = Counter(name for own in gaps for name in {" ".join((_GAP + each.cause, *each.types)) for each in own})
+    return tuple((name, str(count)) for name, count in sorted(counts.items()))
 
 
 _PATIENT_VIEWS = msgspec.json.Decoder(PatientViews, float_hook=Decimal)

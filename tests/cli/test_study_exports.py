@@ -7,6 +7,7 @@ from hashlib import sha256
 
 import pytest
 
+from caretrace.answers.gaps import RecordGap
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
@@ -208,6 +209,25 @@ def test_criteria_that_fewer_than_five_patients_meet_give_no_file(own):
 
     assert (error["code"], "4" in error["message"]) == ("study.too_few", False)
     assert [each.name for each in own.out.rglob("*") if each.is_file()] == [".export.json"]
+
+
+def test_a_custodian_copies_from_its_ehr_first_and_names_what_it_lacks_also_if_too_few_match(shared, monkeypatch):
+    asked = []
+
+    async def copy_files(patients, categories, _timeout_s):
+        asked.append((set(patients), set(categories)))
+        return {patients[0]: [RecordGap(member="north", cause="unreachable", types=["Observation"])]}
+
+    monkeypatch.setattr(shared.network.nodes["north"].study_data.exports, "copy_files", copy_files)
+
+    answer = shared.begin().export()
+    error = shared.begin("--include loinc:718-7").export(exit_code=4)
+
+    assert asked[0] == ({each.key for each in shared.patients[::3]}, {"laboratory"})
+    assert answer["incomplete"] == [
+        {"member": "north", "cause": "unreachable", "types": ["Observation"], "patients": 1}
+    ]
+    assert "north or its EHR does not answer" in error["message"]
 
 
 def test_a_private_topic_keeps_back_codes_without_names(own, tmp_path):
