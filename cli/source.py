@@ -12,7 +12,7 @@ from functools import partial
 from io import BytesIO
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import click
 import msgspec
@@ -56,6 +56,10 @@ _STANDINGS = {
     "record.not_permitted": "are registered at another hospital, do not let this one add records, and were left out",
     "registration.incomplete": "lack a name or a birth date, and were left out",
 }
+_MISSING = (
+    "{} records of earlier exports are not in this one, and readers see a gap: caretrace source problems\n"
+    "if the EHR has deleted them, import again with --missing withdraw; if not, with --missing keep"
+)
 _PASSING = {"http.busy", "mempool.full", "tx.not_committed", "labels.unreachable", "source.unreachable"}
 _EXPECTED = {"linked", "registered", "patient.unknown", "registration.objected", "record.not_permitted"}
 
@@ -258,12 +262,20 @@ def _is_instant(text: str) -> bool:
 @click.argument("path", metavar="EXPORT", type=click.Path(path_type=Path, exists=True))
 @click.option("--linked-only", is_flag=True, help="Register no patient without a key.")
 @click.option("--system", default="", metavar="NAME", help="Also delete what this import or program has added.")
+@click.option(
+    "--missing",
+    type=click.Choice(["report", "withdraw", "keep"]),
+    help="What to do with records that a whole export no longer has.  [report]",
+)
 @reading
-def import_export(session: Session, path: Path, linked_only: bool, system: str) -> Answer:
+def import_export(session: Session, path: Path, linked_only: bool, system: str, missing: str | None) -> Answer:
     """File a Bulk Data export of any number of patients, and withdraw what it reports as deleted.
 
     EXPORT is a folder of NDJSON files, or one of them. Patients who have no file here are counted and left out, unless
     the node registers them without a key. You can import an export again. Exits with 1 if something was refused.
+
+    Without a manifest.json, an export with patients and no deletions counts as whole. If it has only changes, give
+    --missing keep.
     """
     with TemporaryDirectory() as scratch:
         try:
@@ -271,12 +283,16 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str) 
         except ExportError as error:
             raise CareTraceError("input.no_bundle", str(error)) from None
         with closing(index):
-            standings, results, refused = _import_patients(session, index, registers=not linked_only)
+            if missing == "withdraw" and not index.may_be_whole():
+                raise usage_error(f"--missing withdraw requires a whole export, and {path} is none", "leave it out")
+            missing = missing or ("report" if index.may_be_whole() else "")
+            standings, results, refused = _import_patients(session, index, missing, registers=not linked_only)
             deleted = index.deleted()
     withdrawn = 0
     for first in range(0, len(deleted), DELETIONS_AT_ONCE):
         body = {"names": deleted[first : first + DELETIONS_AT_ONCE], "system": system}
         withdrawn += _patiently(partial(session.node.post, "/v1/source/deletions", body, Withdrawals)).withdrawn
+    _patiently(partial(session.node.post, "/v1/source/reports", _report(index, missing), SourceStatus))
     fields = {"patients": standings, "records": results, "problems": refused, "skipped": index.skipped}
     fields |= {
         "deleted": len(deleted),
@@ -294,25 +310,42 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str) 
     if withdrawn < len(deleted) and not system:
         notes.append("to withdraw records that caretrace record import has added too, add --system import")
     notes += [f"{refused} problems: caretrace source problems"] if refused else []
-    has_failed = refused or index.faults or standings.keys() - _EXPECTED
+    notes += [_MISSING.format(results["missing"])] if results["missing"] else []
+    is_short = results["missing"] and index.extent.since_ms == 0
+    has_failed = refused or index.faults or is_short or standings.keys() - _EXPECTED
     return Answer(fields, "\n".join(lines), "\n".join(notes), Exit.ERROR if has_failed else Exit.OK)
 
 
+def _report(index: ExportIndex, missing: str) -> dict[str, Any]:
+    """Say what an export covers. If that is not known, it settles no earlier failure."""
+    time_ms, since_ms, _, group = index.extent
+    is_known = since_ms is not None or (index.may_be_whole() and missing != "keep")
+    covered = {"since_ms": since_ms or 0, "group": group, "kinds": index.kinds() if is_known else []}
+    return {"time_ms": time_ms, "failures": index.failures, **covered}
+
+
 def _import_patients(
-    session: Session, index: ExportIndex, *, registers: bool
+    session: Session, index: ExportIndex, missing: str, *, registers: bool
 ) -> tuple[Counter[str], Counter[str], int]:
     """Return the patients by their standing, the records by their result, and the number of problems."""
 
-    def send(name: str, resources: Sequence[bytes]) -> ExportedPatient:
+    def send(name: str, resources: Sequence[bytes], **more: object) -> ExportedPatient:
         stated = {"name": name, "patient": index.content(name), "resources": resources, "registers": registers}
-        body = msgspec.msgpack.encode(stated)
+        body = msgspec.msgpack.encode(stated | more)
         return _patiently(lambda: session.node.upload("/v1/source/exports", BytesIO(body), len(body), ExportedPatient))
+
+    def inventory(name: str) -> dict[str, Any]:
+        stated = {"time_ms": index.extent.time_ms, "covered": index.kinds(), "failed": [*index.failures]}
+        return stated | (
+            {"missing": missing, "kinds": index.extent.kinds, "names": index.names(name)} if missing else {}
+        )
 
     standings, results, refused, patients = Counter[str](), Counter[str](), 0, index.patients()
     with Progress("imported", "patients") as progress:
         for place, (name, count) in enumerate(patients):
             progress.tell(place, len(patients))
-            found = send(name, ())
+            found = send(name, (), inventory=inventory(name))
+            results.update(found.results)
             standings[found.standing] += 1
             if found.patient is None:
                 results["left out"] += count
@@ -322,6 +355,8 @@ def _import_patients(
                 refused += done.problems
                 for result, each in done.results.items():
                     results[_RESULTS.get(result, result)] += each
+    for name in index.without_records() if missing else ():
+        results.update(send(name, (), inventory=inventory(name), registers=False).results)
     return standings, results, refused
 
 

@@ -30,6 +30,7 @@ from node.people.unclaimed import RegistrationError
 from node.source.admissions import owner_of
 from node.source.ehr import NAME, EhrError, name_of
 from node.source.intake import NEW
+from node.source.inventories import ExportReport, Inventory
 from node.source.merges import UNMERGED
 from node.source.progress import Problem
 from node.views.rendering import show_time_ms
@@ -58,6 +59,7 @@ class ExportedFile(msgspec.Struct, forbid_unknown_fields=True):
     patient: bytes = b""
     resources: Annotated[list[bytes], msgspec.Meta(max_length=4096)] = []
     registers: bool = True
+    inventory: Inventory | None = None
 
 
 class DeletedResources(msgspec.Struct, forbid_unknown_fields=True):
@@ -131,7 +133,8 @@ class SourceRoutes:
         """File one patient's part of a Bulk Data export. Doing it again changes nothing.
 
         The body is a MessagePack map: ``name`` is ``Patient/id``, and ``patient`` and ``resources`` are lines of the
-        export. With ``registers`` false, the node registers no patient without a key.
+        export. With ``registers`` false, the node registers no patient without a key. An ``inventory`` has the
+        ``names`` of all their resources in the export, so that the node finds the ``missing`` ones.
         """
         try:
             stated = msgspec.msgpack.decode(await request.body(), type=ExportedFile)
@@ -143,13 +146,23 @@ class SourceRoutes:
         if not all(map(NAME.fullmatch, resources)):
             raise ProblemError(400, "request.invalid", "each resource needs a type and an id", field="resources")
         with self._as_problems():
-            done = await self._source.exports.take(stated.name, stated.patient, resources, registers=stated.registers)
+            done = await self._source.exports.take(
+                stated.name, stated.patient, resources, stated.inventory, registers=stated.registers
+            )
         return ExportedPatient(
             patient=encode_did(done.patient) if done.patient else None,
             standing=done.standing,
             results=dict(Counter(done.tally.answers.values())),
             problems=len(done.tally.problems),
         )
+
+    @route("POST /v1/source/reports", reveals=Reveals.NOTHING, body=JSON.of(ExportReport))
+    async def take_report(self, request: Request) -> SourceStatus:
+        """Note what an export covers, and its ``failures``. Readers see these as gaps until an export repeats them."""
+        report = await read_body(request, ExportReport)
+        with self._as_problems():
+            await self._source.exports.inventories.report(report)
+        return await self.source()
 
     @route("POST /v1/source/deletions", reveals=Reveals.NOTHING, body=JSON.of(DeletedResources))
     async def take_deletions(self, request: Request) -> Withdrawals:

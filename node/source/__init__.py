@@ -15,5 +15,6 @@
 | ``lacks`` | works out what a file lacks. ``gaps`` tells searches, also those of other hospitals |
 | ``mllp`` | receives HL7 version 2. ``admissions`` acts on each message, and ``visits`` knows the late ones |
 | ``bulk`` | fetches a Bulk Data export, and sorts its lines by patient. ``exports`` files them at the node |
+| ``inventories`` | notes what an export lacks, and tells readers |
 | ``parts`` | connects all of these |
 """

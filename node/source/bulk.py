@@ -3,25 +3,30 @@
 An export has one file for each type, with all patients mixed. The index has only names and positions, no content.
 """
 
+import re
 import sqlite3
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Any, NamedTuple
-from urllib.parse import quote, urlencode, urljoin
+from urllib.parse import parse_qsl, quote, urlencode, urljoin, urlsplit
 
 import msgspec
 
 from caretrace.keys.private_file import private_writer, write_private
+from caretrace.protocol.codes import CATEGORIES
+from node.config import SOURCE_SEARCHES
 from node.fhir.bundles import PART_TYPES
 from node.fhir.classification import PEOPLE_AND_PLACES
 from node.fhir.elements import values_at
 from node.fhir.facts import addresses_in, short_name, without_version
 from node.fhir.file_formats import RESOURCE_BYTES_MAX, as_utf8
 from node.fhir.people import one_line, references_of
-from node.source.ehr import NAME, Ehr, EhrError, EhrRefusedError, Reply, decoded
+from node.source.ehr import NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, EhrTransientError, Reply, decoded
+from node.source.outcomes import issues_of, may_withhold, words_of
 from storage.sqlite import FileSchema
 
 # --- Fetching ---------------------------------------------------------------------------------------------------------
@@ -30,6 +35,7 @@ MANIFEST = "manifest.json"
 """It is written last, so a folder with ``JOB`` and without it has only a part of an export."""
 JOB = "job.txt"
 POLL_S_MAX = 60.0
+FAILED_POLLS_MAX = 10
 
 
 class _File(msgspec.Struct):
@@ -39,6 +45,7 @@ class _File(msgspec.Struct):
 
 class _Manifest(msgspec.Struct, rename="camel"):
     transaction_time: str
+    request: str = ""
     requires_access_token: bool = True
     output: list[_File] | None = None
     deleted: list[_File] | None = None
@@ -62,11 +69,10 @@ def fetch_export(ehr: Ehr, wish: ExportWish, folder: Path, sleep: Callable[[floa
     Raises:
         EhrError: the export has failed.
     """
-    job = folder / JOB
+    job, level = folder / JOB, f"Group/{quote(wish.group, safe='')}" if wish.group else "Patient"
+    query = urlencode({"_type": ",".join(wish.kinds)} | ({"_since": wish.since} if wish.since else {}), safe=",")
+    url = f"{ehr.base}/{level}/$export?{query}"
     if not job.exists():
-        level = f"Group/{quote(wish.group, safe='')}" if wish.group else "Patient"
-        query = urlencode({"_type": ",".join(wish.kinds)} | ({"_since": wish.since} if wish.since else {}), safe=",")
-        url = f"{ehr.base}/{level}/$export?{query}"
         reply = ehr.request(url, {"Prefer": "respond-async"})
         if reply.status != 202 or not reply.headers.get("Content-Location"):
             raise EhrRefusedError(f"the EHR has not started an export: status {reply.status} without Content-Location")
@@ -83,7 +89,8 @@ def fetch_export(ehr: Ehr, wish: ExportWish, folder: Path, sleep: Callable[[floa
                 ehr.download(each.url, file, with_token=manifest.requires_access_token)
         _require_count(folder / name, each.count)
     # The addresses of the files may be secrets.
-    write_private(folder / MANIFEST, msgspec.json.encode({"transactionTime": manifest.transaction_time}), replace=True)
+    kept = {"transactionTime": manifest.transaction_time, "request": manifest.request or url}
+    write_private(folder / MANIFEST, msgspec.json.encode(kept), replace=True)
     # This only tells the EHR that it may remove its files. They expire anyway.
     with suppress(EhrError):
         ehr.request(job.read_text(), method="DELETE")
@@ -92,11 +99,20 @@ def fetch_export(ehr: Ehr, wish: ExportWish, folder: Path, sleep: Callable[[floa
 
 
 def _finished(ehr: Ehr, url: str, sleep: Callable[[float], object]) -> Reply:
-    pause_s = 0.5
-    while (reply := ehr.request(url, {"Accept": "application/json"})).status == 202:
+    """Wait for the manifest. By Bulk Data, a transient error concerns only the request, not the export."""
+    pause_s, failures = 0.5, 0
+    while True:
         pause_s = min(pause_s * 2, POLL_S_MAX)
+        try:
+            reply, failures = ehr.request(url, {"Accept": "application/json"}), 0
+        except (EhrTransientError, EhrDownError):
+            if (failures := failures + 1) == FAILED_POLLS_MAX:
+                raise
+            sleep(pause_s)
+            continue
+        if reply.status != 202:
+            return reply
         sleep(ehr.pause_of(reply) or pause_s)
-    return reply
 
 
 def _require_count(path: Path, count: int | None) -> None:
@@ -116,6 +132,9 @@ PARCEL_BYTES_MAX = 16 << 20
 FAULTS_SHOWN = 20
 _RANKS = {"EpisodeOfCare": 0, "Encounter": 1, "AllergyIntolerance": 2, "DiagnosticReport": 3}
 """Stays and reports come first, because they pass their labels on."""
+_KINDS = {*SOURCE_SEARCHES, *(kind for each in CATEGORIES.values() for kind in each.resource_types)}
+_NARROWING = ("_since", "_until", "_typeFilter")
+ALL_KINDS = "Patient"
 _SCHEMA = FileSchema(
     """
     CREATE TABLE IF NOT EXISTS lines (name TEXT PRIMARY KEY, patient TEXT, rank INT, file INT, start INT, length INT);
@@ -130,12 +149,26 @@ class ExportError(Exception):
     """Files are no Bulk Data export."""
 
 
+class Extent(NamedTuple):
+    """What an export covers, by its manifest: the types ``kinds``, or all; a ``group``, or all patients.
+
+    ``since_ms`` is 0 for a whole export, and None if that is not known.
+    """
+
+    time_ms: int
+    since_ms: int | None = None
+    kinds: tuple[str, ...] = ()
+    group: str = ""
+
+
 class ExportIndex:
     """The lines of an export, by patient.
 
     Attributes:
         faults: the first lines that cannot be used, and the EHR's own errors; ``fault_count`` counts all.
+        failures: the first fault of each type that lacks something. ``ALL_KINDS`` if a fault names no type.
         skipped: the resources that are no patient's records, by type.
+        extent: what the export covers. Without a manifest, its time is that of its oldest file.
     """
 
     def __init__(self, path: Path, index_file: Path) -> None:
@@ -153,6 +186,9 @@ class ExportIndex:
         if path / MANIFEST not in listed and (not self._paths or self._paths[0].is_dir()):
             raise ExportError(f"{path} contains no .ndjson file")
         self.faults, self.fault_count, self.skipped = list[str](), 0, Counter[str]()
+        self.failures, self._kinds = dict[str, str](), set[str]()
+        has_manifest = path / MANIFEST in listed
+        self.extent = _extent_in(path / MANIFEST) if has_manifest else Extent(min(map(_changed_ms, self._paths)))
         self._database = _SCHEMA.open(index_file)
         try:
             with self._database:
@@ -169,6 +205,25 @@ class ExportIndex:
     def patients(self) -> list[tuple[str, int]]:
         """Return each ``Patient/id`` that has records, with their number."""
         return self._rows("SELECT patient, count(*) FROM lines WHERE patient != '' GROUP BY patient").fetchall()
+
+    def without_records(self) -> list[str]:
+        """Return each ``Patient/id`` that has no records."""
+        query = "SELECT name FROM lines WHERE name GLOB 'Patient/*' AND name NOT IN (SELECT patient FROM lines)"
+        return [name for (name,) in self._rows(query)]
+
+    def names(self, patient: str) -> list[str]:
+        """Return the resources of a patient by type and id."""
+        return [name for (name,) in self._rows("SELECT name FROM lines WHERE patient = ?", patient)]
+
+    def kinds(self) -> list[str]:
+        """Return the types that the export was asked for. Without a manifest, return those that it has."""
+        return sorted(self.extent.kinds or (self._kinds if self.extent.since_ms is None else {*_KINDS, "Patient"}))
+
+    def may_be_whole(self) -> bool:
+        """Tell whether the export may have all records. Without a manifest: if it has patients, and no deletions."""
+        if self.extent.since_ms is not None:
+            return self.extent.since_ms == 0
+        return "Patient" in self._kinds and len(self._kinds) > 1 and "Bundle" not in self._kinds
 
     def deleted(self) -> list[str]:
         """Return the resources that the EHR has deleted, and has not exported again."""
@@ -218,11 +273,18 @@ class ExportIndex:
                     if content := _plain(line):
                         self._add(msgspec.json.decode(content, type=dict[str, Any]), (number, start, len(line)))
                 except (ValueError, RecursionError) as error:
-                    self.fault_count += 1
-                    self.faults += [f"{path.name}, line {place}: {one_line(str(error))}"][
-                        : FAULTS_SHOWN - len(self.faults)
-                    ]
+                    self._add_fault(f"{path.name}, line {place}: {one_line(str(error))}", line)
                 start += len(line)
+
+    def _add_fault(self, fault: str, line: bytes) -> None:
+        """Note a line that cannot be used. Its type has failed, or the types that an error of the EHR names."""
+        self.fault_count += 1
+        self.faults += [fault][: FAULTS_SHOWN - len(self.faults)]
+        text = line[:65536].decode(errors="replace")
+        stated = re.findall(r'"resourceType"\s*:\s*"(\w+)"', text)[:1]
+        named = re.findall(r"\w+", text) if stated == ["OperationOutcome"] else stated
+        for kind in _KINDS.intersection(named) or [ALL_KINDS]:
+            self.failures.setdefault(kind, fault)
 
     def _add(self, resource: dict[str, Any], position: tuple[int, int, int]) -> None:
         """Index one line.
@@ -231,14 +293,10 @@ class ExportIndex:
             ValueError: it cannot be used, or reports an error of the EHR.
         """
         kind, name = str(resource.get("resourceType")), f"{resource.get('resourceType')}/{resource.get('id', '')}"
+        self._kinds |= {kind} & {*_KINDS, "Patient", "Bundle"}
         if kind == "OperationOutcome":
-            words = (
-                each
-                for path in ("diagnostics", "details.text", "code")
-                for each in values_at(resource, f"issue.{path}")
-            )
-            if {*map(str, values_at(resource, "issue.severity"))} - {"information"}:
-                raise ValueError(f"the EHR reports: {next(words, 'an error')}")
+            if issue := next(filter(may_withhold, issues_of(resource)), None):
+                raise ValueError(f"the EHR reports: {words_of(issue)}")
         elif kind == "Bundle":
             self._add_deletions(resource)
         elif kind in PEOPLE_AND_PLACES - {"Patient"}:
@@ -257,6 +315,30 @@ class ExportIndex:
             if not request or not NAME.fullmatch(name) or str(request.get("method")).upper() != "DELETE":
                 raise ValueError("a Bundle in an export may only delete resources by type and id")
             self._rows("REPLACE INTO deleted VALUES (?)", name)
+
+
+def _extent_in(path: Path) -> Extent:
+    try:
+        manifest = decoded(path.read_bytes(), _Manifest, "the manifest of an export")
+        time_ms, request = _time_ms(manifest.transaction_time), urlsplit(manifest.request)
+        if not manifest.request:
+            return Extent(time_ms)
+        query = parse_qsl(request.query.replace("+", "%2B"))
+        kinds = [kind.strip() for name, value in query if name == "_type" for kind in value.split(",")]
+        # A filter leaves resources out, as if they had not changed.
+        since = (_time_ms(value) if name == "_since" else time_ms for name, value in query if name in _NARROWING)
+        group = request.path.partition("Group/")[2].partition("/")[0]
+        return Extent(time_ms, max(since, default=0), (*sorted({*kinds} & {*_KINDS, "Patient"}),), group)
+    except (EhrError, ValueError) as error:
+        raise ExportError(f"{path} is not the manifest of an export; correct or remove it: {error}") from None
+
+
+def _time_ms(text: str) -> int:
+    return max(int(datetime.fromisoformat(text).timestamp() * 1000), 0)
+
+
+def _changed_ms(path: Path) -> int:
+    return path.stat().st_mtime_ns // 1_000_000
 
 
 def _plain(line: bytes) -> bytes:

@@ -10,6 +10,7 @@ from node.fhir.search import DOCUMENT
 from node.member.context import MemberContext
 from node.source.ehr import Ehr
 from node.source.followers import FirstFacts, WholeFiles
+from node.source.inventories import Inventories
 from node.source.lacks import FRESH_KINDS, FileCoverage, Lack, Question, lack_of, lacks_by_problems, shown_gap
 from node.source.occasions import ANY_TIME, Since, kinds_of, outdated
 from node.source.progress import FileProgress, ProgressStore
@@ -33,10 +34,11 @@ class Coverage:
         progress: ProgressStore,
         first: FirstFacts,
         files: WholeFiles,
+        inventories: Inventories,
     ) -> None:
         """``first`` and ``files`` copy what is missing."""
         self._context, self._settings, self._ehr, self._pulls, self._progress = context, settings, ehr, pulls, progress
-        self._first, self._files = first, files
+        self._first, self._files, self._inventories = first, files, inventories
         self.rereads = Rereads(context, pulls, settings.fresh_seconds)
 
     async def of(self, patient: bytes, question: Question) -> FileCoverage:
@@ -70,6 +72,15 @@ class Coverage:
             is_rereading=bool(old) and not is_failing and self.rereads.is_worth_waiting(patient),
         )
 
+    async def of_exports(self, patient: bytes, question: Question) -> FileCoverage | None:
+        """Answer for a hospital whose EHR gives only exports; None until it has imported one."""
+        if not await self._inventories.has_any():
+            return None
+        pulls = self._pulls
+        is_own = question.is_own and await pulls.numbers_of(patient) and not await pulls.obstacle(patient)
+        wanted = pulls.occasions.kinds if is_own else await pulls.wanted(patient)
+        return await self._inventories.coverage(patient, wanted) if wanted else FileCoverage()
+
     async def copy_for_study(
         self, patients: Sequence[bytes], categories: Collection[str], timeout_s: float
     ) -> dict[bytes, list[RecordGap]]:
@@ -77,9 +88,10 @@ class Coverage:
 
         No ``categories`` stand for all. After ``timeout_s`` the copying goes on, so a later export gets more.
         """
-        if not self._settings.fhir:
-            return {}
         kinds, since_ms = kinds_of(categories or None, self._pulls.occasions.kinds), self._just_now_ms()
+        if not self._settings.fhir:
+            exported = {each: await self.of_exports(each, Question(is_own=True)) for each in patients}
+            return self._shown({patient: each.lacks for patient, each in exported.items() if each}, kinds)
         for patient in patients:
             self._pulls.occasions.demand(patient, kinds, since_ms)
         followed = [each for each in patients if await self._pulls.wanted(each)]
@@ -94,6 +106,9 @@ class Coverage:
         # An older copy is no gap. Else the export of a study that is too large for the time could never be complete.
         wanted, files = dict.fromkeys(kinds, ANY_TIME), await self._progress.load()
         found = {each: self._lacks(each, wanted, files.get(each) or FileProgress()) for each in followed}
+        return self._shown(found, kinds)
+
+    def _shown(self, found: Mapping[bytes, Sequence[Lack]], kinds: Collection[str]) -> dict[bytes, list[RecordGap]]:
         gaps = {
             patient: [shown_gap(self._context.member, each) for each in lacks if each.concerns(kinds)]
             for patient, lacks in found.items()

@@ -6,13 +6,15 @@ from typing import Any, NamedTuple
 import msgspec
 
 from node.fhir.elements import FhirError
+from node.fhir.facts import addresses_in, short_name
 from node.fhir.file_formats import parse_resource
 from node.fhir.people import demographics_of
 from node.member.threads import in_thread
 from node.people.patient_names import PatientNumbers
 from node.people.unclaimed import Registrar, RegistrationError
-from node.source.ehr import Ehr
+from node.source.ehr import NAME, Ehr
 from node.source.intake import SYSTEM, Intake, Tally
+from node.source.inventories import Inventories, Inventory
 from node.source.patients import EhrPerson, is_replaced
 from node.source.pulls import Pulls, ask
 from node.vault.data_keys import DataKeys
@@ -20,6 +22,7 @@ from node.vault.data_keys import DataKeys
 UNKNOWN_SERVER = "https://ehr.invalid"
 """Stands for the address of an EHR that gives only exports."""
 _PATIENT = b"number at the source of "
+_MEDICATION = b"medicine at the source: "
 
 
 class ExportedFile(NamedTuple):
@@ -42,13 +45,19 @@ class Exports:
         registrar: Registrar,
         intake: Intake,
         pulls: Pulls,
+        inventories: Inventories,
     ) -> None:
         """``system`` is that of the hospital's numbers."""
         self._ehr, self._system, self._data_keys = ehr, system, data_keys
         self._numbers, self._registrar, self._intake, self._pulls = numbers, registrar, intake, pulls
+        self.inventories = inventories
 
-    async def take(self, name: str, stated: bytes, resources: Mapping[str, bytes], *, registers: bool) -> ExportedFile:
+    async def take(
+        self, name: str, stated: bytes, resources: Mapping[str, bytes], inventory: Inventory | None, *, registers: bool
+    ) -> ExportedFile:
         """File resources of the patient ``Patient/id``. ``stated`` is that resource, if the export has it.
+
+        With an ``inventory``, also find the records that the export no longer has.
 
         Raises:
             EhrError, FilingError, LabelKeyError, RegistrationError, VaultError: try again later.
@@ -74,7 +83,11 @@ class Exports:
             return ExportedFile(None, obstacle, nothing)
         if not resources:
             await in_thread(self._remember, name, numbers)
-        tally = await self._pulls.take_export(patient, person, resources) if resources else nothing
+        tally = await self.inventories.compare(patient, person, inventory) if inventory else nothing
+        if resources:
+            medicines = {} if self._ehr.base else await in_thread(self._medicines, resources)
+            filed = await self._pulls.take_export(patient, person, medicines | {**resources})
+            tally = Tally(tally.answers | filed.answers, filed.problems)
         return ExportedFile(patient, "registered" if is_new else "linked", tally)
 
     async def delete(self, names: Sequence[str], system: str) -> int:
@@ -101,6 +114,21 @@ class Exports:
             content = await ask(self._ehr.read, name)
         resource = parse_resource(content) if content else None
         return resource if isinstance(resource, dict) and f"Patient/{resource.get('id')}" == name else None
+
+    def _medicines(self, resources: Mapping[str, bytes]) -> dict[str, bytes]:
+        """Store the Medications of an export, and return those of earlier ones that it refers to.
+
+        An export of changes lacks a Medication that has not changed, and the EHR cannot be asked.
+        """
+        named = {short_name(address).removeprefix("/") for each in resources.values() for address in addresses_in(each)}
+        earlier = dict[str, bytes]()
+        for name in (each for each in named if each.startswith("Medication/") and NAME.fullmatch(each)):
+            stored = self._data_keys.find_known(_MEDICATION + name.encode())
+            if name in resources and resources[name] != stored:
+                self._data_keys.keep_known(_MEDICATION + name.encode(), resources[name])
+            elif stored:
+                earlier[name] = stored
+        return earlier
 
     def _remember(self, name: str, numbers: Sequence[str]) -> None:
         identifiers = [{"system": self._system, "value": each.partition("|")[2]} for each in numbers]

@@ -17,9 +17,10 @@ from node.source.exports import Exports
 from node.source.followers import FirstFacts, Refreshes, WholeFiles
 from node.source.gaps import Gaps
 from node.source.intake import Intake
+from node.source.inventories import Inventories
 from node.source.merges import Merges
 from node.source.mllp import Listener
-from node.source.progress import HOSPITAL, Problem, ProgressStore
+from node.source.progress import EXPORT_FAILED, HOSPITAL, Problem, ProgressStore
 from node.source.pulls import Pulls
 from node.source.targets import Targets
 
@@ -60,18 +61,21 @@ class Source:
         self.files = WholeFiles(context, data_keys, pulls)
         self.first = FirstFacts(context, pulls, self.files)
         self.refreshes = Refreshes(context, pulls, progress, ehr, system)
-        self.coverage = Coverage(context, settings, ehr, pulls, progress, self.first, self.files)
-        self.upkeep = ProblemExpiry(context, progress, numbers)
+        inventories = Inventories(data_keys, targets, progress)
+        self.coverage = Coverage(context, settings, ehr, pulls, progress, self.first, self.files, inventories)
+        self.upkeep = ProblemExpiry(context, progress, numbers, () if settings.fhir else (EXPORT_FAILED,))
         self._copying: list[Follower[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
         self.followers: list[Follower[Any]] = [*self._copying, *([self.upkeep] if system else ())]
         self.followers += [self.coverage.rereads] if settings.fhir else []
-        self.exports = Exports(ehr, system, data_keys, numbers, registrar, intake, pulls)
+        self.exports = Exports(ehr, system, data_keys, numbers, registrar, intake, pulls, inventories)
         self.admissions = Admissions(context, settings, system, numbers, registrar, pulls, merges, progress, self._want)
         self.listener = Listener(settings.mllp_senders, self.admissions.answer, self.admissions.report)
         if settings.fhir:
             gaps.own = self.coverage.of
             if registrar.is_on:
                 search.look_up = Directory(context, ehr, system, search.names, registrar.objections).look_up
+        elif system:
+            gaps.own = self.coverage.of_exports
 
     async def request(self, patient: bytes, answers: dict[str, str]) -> None:
         """Have a whole file compared now, whether or not anybody may read it. ``answers`` settle its questions."""

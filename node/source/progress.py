@@ -143,7 +143,7 @@ class Copies(msgspec.Struct):
     of ids that the EHR had merged at the last look. ``separated`` has the numbers of the people who were taken out of
     the file, and whether a person has checked the file since. ``number`` is the one that the EHR uses for the patient.
 
-    ``exported_ms`` is the time of the newest Bulk Data export that had the patient.
+    ``exported`` has the time of the newest Bulk Data export that had the patient, by type.
     """
 
     numbers: tuple[str, ...] = ()
@@ -154,7 +154,7 @@ class Copies(msgspec.Struct):
     number: str = ""
     merged: list[list[str]] = []
     separated: dict[str, bool] = {}
-    exported_ms: int = 0
+    exported: dict[str, int] = {}
 
 
 class ProgressStore:

@@ -4,12 +4,14 @@ import json
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from tempfile import mkdtemp
 
 import pytest
 
 from caretrace.keys.did import encode_did
 from node.config import Home, load_config
 from node.source.bulk import ExportError, ExportIndex
+from tests.support.ehr_town import FOR_SOUTH
 from tests.support.homes_of_others import home_of_service, not_of_service, only_for_root
 from tests.support.live_node import MemberNode
 from tests.support.mock_ehr import CLIENT, SYSTEM, entry, mock_ehr, outcome, patient
@@ -17,6 +19,7 @@ from tests.support.operated_nodes import Operated, operated
 from tests.support.program import answer_of, caretrace
 from tests.support.small_ledger import Actor
 from tests.support.source_tree import ROOT
+from tests.support.vendor_ehrs import OracleHealth
 
 CASES = ROOT / "tests" / "cases" / "bulk-data"
 NORTH = ("--node", "north")
@@ -122,7 +125,7 @@ def test_lines_and_resources_that_cannot_be_used_are_named_and_hold_up_no_other(
     assert [each.split(":")[0] for each in done["faults"]] == ["export.ndjson, line 2", "export.ndjson, line 4"]
     listed = network.run("source", "problems", *NORTH).stdout
     assert all(each in listed for each in ("4711", "DocumentReference/d1"))
-    assert network.ask("source", "status", *NORTH)["problems"] == 1
+    assert network.ask("source", "status", *NORTH)["problems"] == 2
     assert network.refusal("source", "pull", "4711", *NORTH, exit_code=1)["code"] == "source.off"
 
 
@@ -184,3 +187,83 @@ def test_an_operator_registers_the_key_tests_the_searches_and_continues_an_expor
     link(network, "4711")
     done = network.ask("source", "import", folder, *NORTH)
     assert (done["records"], done["deleted"]) == ({"added": 1}, 1)
+
+
+# --- What an export lacks ---------------------------------------------------------------------------------------------
+
+PIA, ALLERGY = patient("p1", "4711"), "AllergyIntolerance"
+NO_ALLERGY, ASTHMA = entry(ALLERGY, "a1", "No known allergy"), entry("Condition", "c1", "Asthma")
+
+
+@pytest.fixture
+def exported(network, tmp_path):
+    """Imports an export of a day in December. Returns the exit code, and the gaps that a reader then sees."""
+    did = link(network, "4711")
+    network.chain.grant(Actor("4711"), FOR_SOUTH)
+
+    def run(day, *resources, request="Patient/$export", options=()):
+        folder = Path(mkdtemp(dir=tmp_path))
+        write(folder / "all.ndjson", *resources)
+        manifest = {"transactionTime": f"2026-12-0{day}T00:00:00Z", "request": f"https://ehr.example/{request}"}
+        if request:
+            (folder / "manifest.json").write_text(json.dumps(manifest))
+        exit_code = network.run("source", "import", str(folder), *options, *NORTH).exit_code
+        gaps = network.ask("record", "list", "--patient", did, *NORTH).get("incomplete", [])
+        return exit_code, [(each["types"], each["as_of"][:10] if request else "") for each in gaps]
+
+    run.did = did
+    return run
+
+
+def test_a_type_that_has_failed_is_a_gap_until_an_export_covers_it(exported):
+    failure, gap = outcome(0, "Condition could not be exported for Patient/p1")[2], [(["Condition"], "2026-12-02")]
+    assert exported(1, PIA, ASTHMA) == (0, [])
+    assert exported(2, PIA, NO_ALLERGY, failure, options=("--missing", "withdraw")) == (1, gap)
+
+    for request in ("Patient/$export?_since=2026-12-02T01:00:00+01:00", "Group/1/$export", "$export?_type=Goal,Device"):
+        assert exported(3, PIA, NO_ALLERGY, ASTHMA, request=request) == (0, gap)
+    assert exported(4, PIA, NO_ALLERGY, ASTHMA) == (0, [])
+    assert exported(5, PIA, outcome(0, "The disk is full")[2]) == (1, [([], "2026-12-05")])
+
+
+def test_what_a_whole_export_no_longer_has_is_a_gap_until_a_person_decides(network, exported):
+    assert exported(2, PIA, NO_ALLERGY, ASTHMA) == (0, [])
+    for request in ("$export?_since=2026-12-02T00:00:00Z", "$export?_type=Patient,Condition"):
+        assert exported(3, PIA, ASTHMA, request=request) == (0, [])
+    assert exported(1, PIA, ASTHMA) == (0, [])
+
+    assert exported(4, PIA, ASTHMA) == (1, [([ALLERGY], "2026-12-04")])
+    assert f"{ALLERGY}/a1" in network.run("source", "problems", *NORTH).stdout
+    assert exported(4, PIA, ASTHMA, options=("--missing", "keep")) == (0, [])
+    assert exported(5, PIA, request="$export?_since=2026-12-04T00:00:00Z", options=("--missing", "withdraw"))[0] == 2
+    assert standings(network, exported.did) == [("allergy", False), ("condition", False)]
+
+    assert exported(5, PIA, options=("--missing", "withdraw")) == (0, [])
+    assert standings(network, exported.did) == [("allergy", True), ("condition", True)]
+
+
+def test_without_a_manifest_only_an_export_with_patients_is_compared_and_a_medicine_keeps_its_name(exported):
+    drug = {"resourceType": "Medication", "id": "x1", "code": {"text": "Apixaban"}}
+    order = entry("MedicationRequest", "m1", "", medicationReference={"reference": "Medication/x1"})
+    assert exported(1, PIA, drug, order, NO_ALLERGY, request="") == (0, [])
+
+    assert exported(2, order | {"status": "on-hold"}, request="") == (0, [])
+    assert exported(3, PIA, drug, order, request="") == (0, [([ALLERGY], "")])
+    assert exported(4, NO_ALLERGY, request="") == (0, [])
+
+
+@pytest.mark.parametrize(("code", "exit_code"), [("transient", 0), ("exception", 1)])
+def test_an_export_asks_only_for_the_vendor_s_types_and_outlasts_a_transient_error(
+    network, tmp_path, monkeypatch, code, exit_code
+):
+    monkeypatch.setattr(time, "sleep", lambda _: None)
+    with mock_ehr() as ehr:
+        load_config_with(network.folder / "north", f'fhir = "{ehr.base}"\npreset = "oracle-health"')
+        ehr.put(PIA, ASTHMA)
+        ehr.mode, failures = OracleHealth(), [outcome(500, "wait", code)] * 3
+        ehr.intercept = lambda path: failures.pop() if path == "jobs/1" and failures else None
+
+        done = network.run("source", "export", str(tmp_path / "export"), "--group", "1", *NORTH)
+
+    assert (done.exit_code, len(failures)) == (exit_code, 2 * exit_code)
+    assert exit_code or "_type=Patient" in (tmp_path / "export" / "manifest.json").read_text()

@@ -218,7 +218,7 @@ class MockEhr:
             requests = [{"request": {"method": "DELETE", "url": each}} for each in self.deleted]
             if requests and "_since" in query:
                 self.files["Bundle"] = [{"resourceType": "Bundle", "type": "transaction", "entry": requests}]
-            self._job = {"polls": 0}
+            self._job = {"polls": 0, "request": f"{self.base}/{name}?{urlencode(query)}"}
             return 202, {"Content-Location": f"{self.base}/jobs/1"}, b""
         if self._job is None:
             return outcome(404, "there is no such job", "not-found")
@@ -233,10 +233,12 @@ class MockEhr:
             return 202, {"X-Progress": "50% complete", "Retry-After": "7"}, b""
         files = [{"type": k, "url": f"{self.base}/jobs/1/{k}", "count": len(some)} for k, some in self.files.items()]
         lists = {
+            "request": self._job["request"],
+            "error": [],
             "output": [e for e in files if e["type"] != "Bundle"],
             "deleted": [e for e in files if e["type"] == "Bundle"],
         }
-        return 200, {}, {"transactionTime": "2026-12-01T02:00:00Z", "requiresAccessToken": True, "error": [], **lists}
+        return 200, {}, {"transactionTime": "2026-12-01T02:00:00Z", "requiresAccessToken": True, **lists}
 
 
 @contextmanager
