@@ -71,3 +71,22 @@ test('a file that a patient takes along says what it lacks', () => {
     ['SUBSETTED', ['member north', 'cause lost', 'record r-1']]);
   assert.equal('meta' in bundleOf(PIA, []), false);
 });
+
+test('Keep private does not say that nothing was found while the hospital copies, and then shows what has arrived', async (context) => {
+  context.mock.timers.enable({ apis: ['setTimeout'] });
+  const { show } = await load('pages/private.js');
+  let preview = { records: [], not_covered: [], incomplete: [gap('copying')] };
+  const others = { ...EMPTY, member: 'north', present_member: 'north', consents: [], protocol: { version: 4 } };
+  globalThis.fetch = async (address) => new Response(JSON.stringify(String(address).includes('sensitive-records') ? preview : others));
+  const page = drawn(await show({ ...here, me: { ...me, did: PIA }, offers: () => true }));
+  document.body.append(page);
+  assert.match(page.wording, /is still copying/);
+  assert.doesNotMatch(page.wording, /No record was found/);
+
+  preview = { records: [{ record: 'r-1', custodian: 'north', category: 'condition', topics: ['HIV'] }], not_covered: [] };
+  context.mock.timers.tick(1000);
+  while (!page.all('.topics details').length) await new Promise(setImmediate);
+
+  assert.match(page.wording, /1 diagnosis/);
+  assert.doesNotMatch(page.wording, /is still copying/);
+});
