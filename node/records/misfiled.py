@@ -499,8 +499,13 @@ class NumberMover:
         state, systems = self._parts.ledger.state, {each.rpartition("|")[0] for each in numbers} - {""}
         for source in {*filter(None, map(self._numbers.owner, numbers))} - {target}:
             kept = {each.rpartition("|")[0] for each in self._numbers.numbers_of(source) if each not in numbers}
-            if has_exclusion(state, source) and not kept & systems and not self._parts.closures.freezes(source):
+            if kept & systems:
+                continue
+            if has_exclusion(state, source) and not self._parts.closures.freezes(source):
                 self._other_files.add_source(target, source)
+            # These have fitted the name, which follows the number.
+            for namesake in {*self._other_files.relations(source).possible_files} - {target}:
+                self._other_files.add_source(target, namesake)
 
     def _keep_former_id(self, target: bytes, old: bytes, new: bytes) -> None:
         """Let an exclusion of single records find one that has moved."""

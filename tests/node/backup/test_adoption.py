@@ -112,6 +112,7 @@ class Merger(Hospitals):
         same = ("custodian", "data_keys", "vault", "label_keys", "wholes", "known", "key_boxes", "staff", "own_log")
         parts = SimpleNamespace(
             **{name: getattr(east, name) for name in (*same, "mailer", "trade", "context", "deposits", "forgetting")},
+            closures=east.closures,
             config=SimpleNamespace(name="east"),
             opened=SimpleNamespace(ledger=self.chain.kept),
             genesis=self.chain.genesis,
