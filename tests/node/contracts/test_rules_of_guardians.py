@@ -7,6 +7,7 @@ from caretrace.protocol.consent import EndExclusion, Exclude, Grant, Revoke
 from caretrace.protocol.people import Delegate, EndDelegation
 from caretrace.protocol.record import ErasureRequested, RequestErasure
 from caretrace.protocol.transaction import derived_id
+from node.execution.includable import AdmissionError, check_own_exclusion
 from tests.node.contracts.test_guardians import DORA, appoint, end
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
@@ -38,6 +39,16 @@ def test_a_guardian_cannot_exclude_another_one(version: int, code: str) -> None:
     appoint(story, guardian=MUM)
 
     assert (exclude(story, story.ben, MUM).code, exclude(story, story.ben).code) == (code, "ok")
+
+
+def test_under_older_versions_the_guardians_node_rejects_such_an_exclusion() -> None:
+    story = with_guardian(version=4)
+    appoint(story, guardian=MUM)
+    denial = provision(effect="deny", practitioners=(MUM.key,))
+    call = story.sign("consent.exclude", Exclude(denial, False, story.pia.key), [DORA], "west")
+
+    with pytest.raises(AdmissionError, match="cannot exclude another guardian"):
+        check_own_exclusion(call, story.ledger.state, story.time_s)
 
 
 def test_the_hospital_ends_an_exclusion_from_before_the_other_guardians_appointment() -> None:
