@@ -14,22 +14,29 @@ const CATEGORIES = { Allergy: 'allergy', Medication: 'medication', Condition: 'c
 const categoryOf = ({ resourceType = '' }) => Object.entries(CATEGORIES).find(([start]) => resourceType.startsWith(start))?.[1] ?? 'document';
 
 /**
- * Open the summary of some records, each `{hospital, content}` with a resource or a text.
+ * Open the summary of some records, each `{hospital, content}` with a resource or a text, and perhaps its own `record` and `category`.
  * The `silent` hospital hands nothing over, each category has `unopened` more records, and `incomplete` are the node's gaps.
+ * `Drawing` is another version of the chart's class.
  */
-export async function openChart(records, { silent, unopened = 0, incomplete, isPlain } = {}) {
-  const rows = records.map(({ hospital, content }, place) => ({ record: `r-${place}`, custodian: hospital, category: categoryOf(content), earlier: [] }));
+export async function openChart(records, { silent, unopened = 0, incomplete, isPlain, Drawing = Chart } = {}) {
+  const rows = records.map(({ hospital, content, record, category }, place) =>
+    ({ record: record ?? `r-${place}`, custodian: hospital, category: category ?? categoryOf(content), earlier: [] }));
   const kinds = [...new Set(rows.map(({ category }) => category))]
     .map((category) => ({ category, count: rows.filter((each) => each.category === category).length + unopened }));
   const opened = new Map(records.flatMap(({ hospital, content }, place) =>
-    (hospital === silent ? [] : [[`r-${place}`, { content: Buffer.from(typeof content === 'string' ? content : JSON.stringify(content)) }]])));
+    (hospital === silent ? [] : [[rows[place].record, { content: Buffer.from(typeof content === 'string' ? content : JSON.stringify(content)) }]])));
   globalThis.fetch = async (address) => new Response(JSON.stringify({
-    kinds, incomplete, records: rows.filter(({ category }) => new RegExp(`overview=(summary|${category})`).test(address)),
+    kinds, incomplete, records: rows.filter(({ category }) => new RegExp(`overview=(summary|${category})`).test(address)).sort((a, b) => a.category.localeCompare(b.category)),
   }));
   const here = { me: { kind: 'staff', member: 'South' }, names: { hospital: String, hospitals: String }, hospitals: { member: 'South' }, opened };
   const unreachable = () => Promise.reject(Object.assign(new Error(), { code: 'custodian.unreachable' }));
-  const chart = new Chart(new RecordFile(here, 'did:key:otto', unreachable, { kinds, incomplete }), { isPlain });
+  const file = new RecordFile(here, 'did:key:otto', unreachable, { kinds, incomplete });
+  const chart = new Drawing(file, { isPlain });
+  // Drawing takes most of the time, so the steps between the first record and the last are left out.
+  const draw = file.onChange;
+  file.onChange = () => {};
   await chart.open();
+  (file.onChange = draw)();
   return { chart, page: drawn([chart.warnings, chart.place]) };
 }
 
