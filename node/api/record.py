@@ -288,6 +288,7 @@ async def _page_of_records(
 
 SUMMARY_COUNTS = {"allergy": 1000, "medication": 256, "condition": 256, "laboratory": 128, "vital-signs": 32}
 SUMMARY_COUNTS |= {"imaging": 8, "procedure": 64, "device": 32, "immunization": 32, "note": 24, "document": 16}
+SUMMARY_COUNTS |= {"genetics": 32}  # Inherited diseases are filed there.
 """How many records of each category a summary opens at most. Every record that is opened is a line in the trail."""
 _SORTED_TYPES = {"medication": "MedicationRequest", "laboratory": "Observation", "vital-signs": "Observation"}
 """The type of record in each category that custodians can sort by date."""

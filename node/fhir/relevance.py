@@ -24,6 +24,9 @@ _BLOOD_GROUP = frozenset({"882-1", "883-9", "884-7", "10331-7", "1305-2", "34530
 _BLOOD_GROUP_NAME = re.compile(
     r"\b(AB[O0]|blood (group|type)|blutgruppe|rhesus\w*|rh (type|group|factor))\b", re.IGNORECASE
 )
+# The banner shows a stay that goes on, as in ``node/web/pages/summary/events.js``.
+_STAYS = frozenset({"IMP", "ACUTE", "NONAC", "EMER", "OBSENC", "SS"})
+_GOING_ON = frozenset({"in-progress", "arrived", "triaged", "onleave"})
 
 
 def relevance_of(resource: dict[str, Any]) -> Relevance | None:
@@ -35,6 +38,8 @@ def relevance_of(resource: dict[str, Any]) -> Relevance | None:
     kind, codes = str(resource.get("resourceType")), texts("code.coding.code")
     if kind == "Flag":
         return "lasting" if resource.get("status") not in ("inactive", "entered-in-error") else None
+    if kind == "Encounter":
+        return "lasting" if texts("status") & _GOING_ON and texts("class.code") & _STAYS else None
     if kind not in ("Observation", "DiagnosticReport"):
         return "paperwork" if kind in _PAPERWORK_TYPES else None
     if codes & _BLOOD_GROUP or any(map(_BLOOD_GROUP_NAME.search, texts("code.text", "code.coding.display"))):

@@ -357,7 +357,7 @@ def read_the_chart(pc: Browser) -> None:
     pc.write("#search-records", "apixa")
     pc.see("#matches li", "only planned or proposed")
     pc.press("#matches button")
-    pc.see("dialog", "dosageInstruction")
+    pc.see("dialog", "Ordered on")
     pc.press("dialog button", "Close")
 
 

@@ -99,10 +99,11 @@ async function recordsOf(here, patient) {
       h('h2', {}, words('patient.notLetIn')), question), offer)];
   }
   if (!emergency && !me.mayNotOpenEmergency) access.prepend(h('a', { class: 'no-print', id: 'break-glass', href: glass }, words('banner.breakGlass')));
-  const records = recordsPlace(file, warnings, justOpened.delete(patient));
+  const others = emergency && get(me, `/v1/cases/${emergency.case}/linked`).catch(() => ({ linked: [], unanswered: [me.member] }));
+  const records = recordsPlace(file, warnings, justOpened.delete(patient), others);
   return [
     heading(),
-    emergency && otherFiles(here, emergency, cases),
+    others && otherFiles(here, others, cases),
     ...records,
   ];
 }
@@ -129,12 +130,15 @@ function missingName(here, patient, title, silent) {
 }
 
 /** A file's records, below the warning that some are missing. */
-function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, isEmergency) {
+function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, isEmergency, others) {
   return arrivingRecords(here, patient, first, (overview) => {
     const file = new RecordFile(here, patient, purposeOf, overview);
     const chart = file.kinds.length > 0 && new Chart(file);
     warnings.replaceChildren(...present([chart && chart.warnings]));
     if (!chart) return [!overview.incomplete && nothing(words('patient.nothing'))];
+    others?.then(({ linked, unanswered }) => chart.addGaps([
+      ...linked.map(({ member }) => ({ member, cause: 'unknown', types: [] })), ...unanswered.map((member) => ({ member, cause: 'unreachable', types: [] })),
+    ]));
     // While a hospital copies, other records are the newest each second. To open them each time would read the whole file.
     if (!isEmergency) chart.resume();
     else if (overview.incomplete?.some(({ cause }) => cause === 'copying')) chart.openAllergies();
@@ -144,7 +148,7 @@ function recordsPlace({ here, patient, purposeOf, overview: first }, warnings, i
 }
 
 /** The patient's linked files, which an emergency does not open. They are added when known: allergies must not wait. */
-function otherFiles({ me, names }, emergency, cases) {
+function otherFiles({ names }, others, cases) {
   const place = h('div', { class: 'card alarm stack part', id: 'other-files', role: 'alert', hidden: true });
   function fileLine({ patient, member }) {
     const [page, label] = cases.some((each) => each.patient === patient && each.permits) ? ['patient', 'patient.show'] : ['glass', 'patient.breakGlass'];
@@ -152,7 +156,7 @@ function otherFiles({ me, names }, emergency, cases) {
       h('a', { class: 'no-print', href: `#${page}/${encodeURIComponent(patient)}` }, words(label)));
   }
   const unknown = (hospitals) => h('p', {}, words('patient.otherFilesUnknown', { hospitals: names.hospitals(hospitals) }));
-  get(me, `/v1/cases/${emergency.case}/linked`).catch(() => ({ linked: [], unanswered: [me.member] })).then(({ linked, unanswered }) => {
+  others.then(({ linked, unanswered }) => {
     place.append(...linked.map(fileLine), ...(unanswered.length ? [unknown(unanswered)] : []));
     place.hidden = !place.childElementCount;
   });

@@ -61,10 +61,18 @@ export async function chooseLanguage(code) {
 // Dates and numbers as in the reader's own region, where it is of the chosen language.
 export const locale = () => navigator.languages.find((tag) => tag.startsWith(language())) ?? language();
 
+const formats = new Map();
+/** Making one of Intl's formats takes far longer than using it, and a chart has thousands of dates and numbers. */
+function formatOf(Kind, tag, options = {}) {
+  const key = JSON.stringify([Kind.name, tag, options, new Date(0).getTimezoneOffset()]);
+  if (!formats.has(key)) formats.set(key, new Kind(tag, options));
+  return formats.get(key);
+}
+
 function sentence(key, places) {
   const found = sentences[key];
   if (found === undefined || typeof found === 'string') return found;
-  return found[new Intl.PluralRules(language()).select(places.count)] ?? found.other;
+  return found[formatOf(Intl.PluralRules, language()).select(places.count)] ?? found.other;
 }
 export const hasWords = (key) => sentence(key, { count: 1 }) !== undefined;
 
@@ -76,16 +84,16 @@ export const words = (key, places = {}) =>
 export const wordsWith = (key, places) =>
   (sentence(key, places) ?? key).split(/\{(\w+)\}/).map((piece, i) => (i % 2 ? places[piece] : piece));
 
-export const listed = (items) => new Intl.ListFormat(language(), { type: 'conjunction' }).format(items);
+export const listed = (items) => formatOf(Intl.ListFormat, language(), { type: 'conjunction' }).format(items);
 /** A number with six digits that count; of a larger one, all before its decimal sign. */
 export const number = (value) => {
   const whole = String(Math.trunc(Math.abs(value))).length;
-  return new Intl.NumberFormat(locale(), { maximumSignificantDigits: Math.min(Math.max(6, whole), 21) }).format(value);
+  return formatOf(Intl.NumberFormat, locale(), { maximumSignificantDigits: Math.min(Math.max(6, whole), 21) }).format(value);
 };
 
 const dated = (moment, options) => {
   const date = new Date(moment);
-  return Number.isNaN(date.getTime()) ? String(moment) : new Intl.DateTimeFormat(locale(), options).format(date);
+  return Number.isNaN(date.getTime()) ? String(moment) : formatOf(Intl.DateTimeFormat, locale(), options).format(date);
 };
 export const day = (moment) => dated(moment, { dateStyle: 'long' });
 export const time = (moment) => dated(moment, { dateStyle: 'medium', timeStyle: 'short' });

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 import { NOW, openChart, sightOf } from './chart_page.mjs';
+import { details } from '../../../node/web/pages/chart/banner.js';
 
 const ago = (days) => new Date(NOW - days * 86_400_000).toISOString();
 const coded = (text, code, system = 'http://loinc.org') => ({ text, coding: [{ system, code }] });
@@ -70,7 +71,7 @@ test('a stop is in sight with its reason and without an invented day, unless it 
 
 test("today's result comes before old mild ones, with an earlier range and only its own hospital", () => assertSeen(
   [north(result(coded('Urate', '3084-1'), 7, 40, '', [2, 6])), north(result(POTASSIUM, 4.4, 40, '', [3.5, 5.1])), south(result(POTASSIUM, 7.2, 0.1))],
-  ['Check Potassium 7.2 mmol/L earlier range: 3.5–5.1 (16 Nov 2026, North) 26 Dec 2026 South above the range of an earlier result up from 4.4 (16 Nov 2026, North)',
+  ['Check Potassium 7.2 mmol/L earlier: 3.5–5.1 26 Dec 2026 South above the range of an earlier result range from 16 Nov 2026, North up from 4.4 (16 Nov 2026, North)',
     'Abnormal Urate 7 mmol/L high 2–6 16 Nov 2026 North']));
 
 test('each dose names only its own hospital', () => assertSeen([north(order('Levothyroxine 50', 90)), south(order('Levothyroxine 100', 5))], [
@@ -88,6 +89,12 @@ test('"no known allergy" names its hospital and day, and is not said while anyth
     for (const text of [all, paper]) assert.ok(text.includes(said) && !/No known|NKDA/.test(text), text);
   }
   assert.match((await seen([DENIAL], gap('refused', ['Observation']))).all, /No known allergy.*Results incomplete/);
+});
+
+test('another file of the patient is a gap too', async () => {
+  const { chart, page } = await openChart([DENIAL]);
+  chart.addGaps([{ member: 'North', cause: 'unknown', types: [] }]);
+  assert.match(sightOf(page).text, /^Allergies Allergies incomplete: some of North are missing An entry says “none”, but records are missing · South/);
 });
 
 test('entries with one general code keep their own names and reactions', async () => {
@@ -123,6 +130,14 @@ test('the banner says who is an inpatient now', async () => {
   const stay = (status, code, period) => ({ resourceType: 'Encounter', status, class: { code }, period });
   await assertSeen([south(stay('in-progress', 'IMP', { start: '2026-12-22' })), north(stay('finished', 'IMP')), north(stay('in-progress', 'AMB')),
     north(stay('in-progress', 'IMP', { start: '2020', end: '2021' }))], ['Inpatient at South · since 22 Dec 2026']);
+});
+
+test('the banner says who has died, and then has no age', async () => {
+  const known = { birth_date: '1944-11-02', sex: 'female' };
+  globalThis.fetch = async () => Response.json({ patients: [known], deaths: [{ member: 'North', day: '2026-12-26' }] });
+  const place = details({ me: { kind: 'staff' }, names: { hospital: String } }, 'did:key:odile');
+  while (!place.textContent) await new Promise(setImmediate);
+  assert.equal(place.wording, 'Died 26 Dec 2026, as recorded at North female');
 });
 
 test('the chart has a button to print it, and only paper has the time of printing', async () => {

@@ -1,6 +1,6 @@
 // The banner that stays above a patient's chart: who it is, and what must be known before anything is done.
 import { nowS, post } from '../../js/node.js';
-import { words } from '../../words/words.js';
+import { stated, words } from '../../words/words.js';
 import { html, omitted, render } from '../template.js';
 import { dateOf, markOf, notesOf, opener, openLine, sourceOf } from './lines.js';
 import { absenceOf, gapsOf, restOf } from './sections.js';
@@ -26,20 +26,21 @@ export function ageWords(born, today) {
 }
 
 /**
- * Age, sex and hospital number. They appear when they are known: a silent hospital must not delay the allergies.
+ * Age, sex, hospital number, and whether the patient has died. They appear when they are known: a silent hospital must not delay the allergies.
  * @param {Record<string, any>} here
  * @param {string} patient
  */
 export function details({ me, names }, patient) {
   const place = Object.assign(document.createElement('p'), { id: 'details' });
-  /** @param {{ patients: Record<string, string | null>[] }} answer */
-  function show({ patients: [known] }) {
-    if (!known) return;
+  /** @param {{ patients: Record<string, string | null>[], deaths?: { member: string, day: string | null }[] }} answer */
+  function show({ patients: [known = {}], deaths = [] }) {
     const { birth_date: born, sex, number, member } = known;
-    render([
-      ageWords(born ?? '', new Date(nowS() * 1000)), sex && words(`banner.sex.${sex}`),
+    const died = deaths.map(({ member: teller, day }) => html`<strong class="died">${
+      words(day ? 'banner.died' : 'banner.hasDied', { day: day && stated(day), hospital: names.hospital(teller) })}</strong> `);
+    render([died, [
+      !deaths.length && ageWords(born ?? '', new Date(nowS() * 1000)), sex && words(`banner.sex.${sex}`),
       number && words('banner.number', { hospital: names.hospital(member), number: number.split('|').at(-1) }),
-    ].filter(Boolean).join(' · '), place);
+    ].filter(Boolean).join(' · ')], place);
   }
   post(me, '/v1/patient-names/show', { patients: [patient], details: true }).then(show, () => render(words('banner.noDetails'), place));
   return place;

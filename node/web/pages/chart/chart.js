@@ -16,9 +16,9 @@ import { timeline } from './timeline.js';
 /** @typedef {{ record: string, category: string }} ListedRecord */
 
 const VIEWS = ['summary', 'timeline', 'records'];
-// These are opened before all others. Alerts are filed as documents.
-const URGENT = ['allergy', 'medication', 'condition', 'device', 'document'];
-const COLUMNS = [['medicines', 'problems'], ['results'], ['procedures', 'immunisations', 'notes']];
+// These are opened before all others. Alerts are filed as documents, and inherited diseases as genetics.
+const URGENT = ['allergy', 'medication', 'condition', 'genetics', 'device', 'document'];
+const COLUMNS = [['medicines', 'problems', 'procedures'], ['results'], ['immunisations', 'notes']];
 const PLAIN_ORDER = ['alerts', 'allergies', 'results', 'medicines', 'problems', 'procedures', 'immunisations', 'notes'];
 /** @type {WeakMap<object, Set<string>>} For the records that somebody has opened: the patients whose chart they have opened. */
 const openCharts = new WeakMap();
@@ -60,6 +60,15 @@ export class Chart {
       this.#update({});
     };
     this.#update({});
+  }
+
+  /**
+   * Count as missing what the file's overview does not know of, such as another file of the patient.
+   * @param {import('../gaps.js').Gap[]} gaps
+   */
+  addGaps(gaps) {
+    this.#file.otherGaps = gaps;
+    if (gaps.length) this.#file.onChange();
   }
 
   /** Read the allergies, and nothing else. */
@@ -180,7 +189,7 @@ function summaryOf(contents) {
   const passages = contents.section('allergies').lines.filter(({ passage }) => passage);
   const noResults = html`<section class="panel" data-section="results"><h2>${words('chart.section.results')}</h2>${absenceOf(contents, 'laboratory')}</section>`;
   return html`${unsummarised}${passages.length ? html`<section class="panel" id="allergy-texts"><h2>${words('chart.allergyTexts')}</h2>${linesOf(contents, passages, 'allergies')}</section>` : omitted
-  }<div class="columns">${[medicines, results.includes(omitted) ? noResults : results, [others, sourcesOf(contents)]].map((each) => html`<div class="column">${each}</div>`)}</div>`;
+  }<div class="columns">${[medicines, [results.includes(omitted) ? noResults : results, others, sourcesOf(contents)]].map((each) => html`<div class="column">${each}</div>`)}</div>`;
 }
 
 /**

@@ -20,12 +20,12 @@ import { rowsOf } from '../record_rows.js';
  */
 
 const LETTERS = ['note', 'document'];
-/** @type {Record<string, { categories: string[], types: string[] }>} The records that decide whether a section is complete. */
+/** @type {Record<string, { categories: string[], types: string[] }>} The records that decide whether a section is complete. Any record that names a gene is filed as genetics. */
 const SOURCES = {
-  allergies: { categories: ['allergy'], types: ['AllergyIntolerance'] },
-  medicines: { categories: ['medication'], types: MEDICINES },
-  problems: { categories: ['condition'], types: ['Condition'] },
-  results: { categories: ['laboratory', 'vital-signs', 'imaging'], types: ['Observation', 'DiagnosticReport'] },
+  allergies: { categories: ['allergy', 'genetics'], types: ['AllergyIntolerance'] },
+  medicines: { categories: ['medication', 'genetics'], types: MEDICINES },
+  problems: { categories: ['condition', 'genetics'], types: ['Condition'] },
+  results: { categories: ['laboratory', 'vital-signs', 'imaging', 'genetics'], types: ['Observation', 'DiagnosticReport'] },
   alerts: { categories: ['document'], types: ['Flag'] },
 };
 /** @type {Record<string, string>} */
@@ -48,7 +48,10 @@ export class Contents {
     this.isPlain = isPlain;
     /** @type {(import('../summary/contents.js').OpenRecord & { category: string })[]} */
     this.records = file.contents(file.opened);
-    this.hospitals = [...new Set(this.records.map(({ hospital }) => hospital))];
+    this.hospitals = unique(this.records.map(({ hospital }) => hospital)).sort();
+    /** @type {import('../gaps.js').Gap[]} */
+    this.gaps = [...file.overview.incomplete ?? [], ...file.otherGaps ?? []];
+    this.hasSeveralSources = this.hospitals.length > 1 || file.failed.size > 0 || this.gaps.length > 0;
     /** @type {{ warning: string, stays: Line[], documents: { category: string }[], sections: Section[] }} */
     this.summary = summarise(this.records, now);
   }
@@ -73,11 +76,9 @@ export class Contents {
    */
   lacks(id) {
     const { categories = [], types = [] } = SOURCES[id] ?? {};
-    const { here, listed: known, failed, overview } = this.file;
-    /** @type {import('../gaps.js').Gap[]} */
-    const gaps = overview.incomplete ?? [];
+    const { here, listed: known, failed } = this.file;
     const refused = [...failed].map(([record, { code }]) => ({ ...known.get(record), cause: code })).filter(({ category }) => categories.includes(category));
-    const causes = [...refused.map(({ custodian, cause }) => ({ member: custodian, cause })), ...gaps.filter((gap) => types.some((type) => concerns(gap, type)))];
+    const causes = [...refused.map(({ custodian, cause }) => ({ member: custodian, cause })), ...this.gaps.filter((gap) => types.some((type) => concerns(gap, type)))];
     /** @type {[string, { member: string }[]][]} */
     const byCause = [...grouped(causes, (/** @type {{ cause: string }} */ { cause }) => CAUSES[cause] ?? 'chart.why.missing')];
     // Most documents are letters, which have a count of their own.
@@ -88,6 +89,8 @@ export class Contents {
       return words(key, { hospitals: listed(hospitals), count: hospitals.length });
     }).sort();
     return {
+      // The summary opens only the newest results, so older ones are missing from most charts.
+      isRoutine: id === 'results' && !causes.length,
       reasons: unopened > 0 ? [...reasons, words('chart.unopened', { count: unopened })] : reasons,
       unread: isOwn ? this.summary.documents.filter(({ category }) => category === categories[0]).length : 0, category: categories[0],
     };

@@ -44,6 +44,9 @@ export const opener = (title, open) => html`<button class="record" aria-haspopup
  */
 export const recordOpener = ({ file }, title, records) => opener(title, () => ask(title, wholeRecords(file, records)));
 
+/** @type {(line: Line) => string[]} The notes, but not one that only repeats the hospital. */
+export const ownNotes = ({ notes, hospitals }) => notes.filter((/** @type {string} */ note) => note !== words('chart.by', { who: hospitals[0] }));
+
 /** @param {Line} line */
 export const dateOf = ({ date, moment, when }) => date || momentWords(moment) || dayWords(when);
 
@@ -54,7 +57,7 @@ export const dateOf = ({ date, moment, when }) => date || momentWords(moment) ||
 export function openLine({ file }, line) {
   const history = line.history?.();
   const records = [...new Set([...line.records, ...(history ?? []).flatMap((/** @type {Line} */ { points }) => points.map((/** @type {Line} */ { record }) => record))])];
-  ask(line.title, html`<p>${[line.value, line.flag, line.range && words('chart.usual', { range: line.range }), ...line.notes, dateOf(line), ...line.hospitals].filter(Boolean).join(' · ')}</p>`,
+  ask(line.title, html`<p>${[line.value, line.flag, line.range && words('chart.usual', { range: line.range }), ...ownNotes(line), dateOf(line), ...line.hospitals].filter(Boolean).join(' · ')}</p>`,
     history && fullPlots(history), history && html`<h3>${words('chart.wholeRecords')}</h3>`, wholeRecords(file, records));
 }
 
@@ -88,7 +91,7 @@ export function titleOf(contents, line) {
  * @param {Contents} contents
  * @param {Line} line
  */
-export const sourceOf = (contents, { hospitals, isDenial }) => (contents.hospitals.length > 1 && !isDenial ? [hospitals.join(', ')] : []);
+export const sourceOf = (contents, { hospitals, isDenial }) => (contents.hasSeveralSources && !isDenial ? [hospitals.join(', ')] : []);
 
 /**
  * The title and the value, then what must not be missed, and then the other notes with date and hospital.
@@ -97,9 +100,8 @@ export const sourceOf = (contents, { hospitals, isDenial }) => (contents.hospita
  * @param {string} section
  */
 function lineOf(contents, line, section) {
-  const { mark, value, text, passage, stressed, hospitals, isDenial } = line;
-  /** @type {string[]} */
-  const notes = line.notes.filter((/** @type {string} */ note) => note !== words('chart.by', { who: hospitals[0] }));
+  const { mark, value, text, passage, stressed, isDenial } = line;
+  const notes = ownNotes(line);
   const date = !isDenial && (passage !== undefined || !UNDATED.includes(section)) ? [dateOf(line)] : [];
   return html`<li class="entry" data-mark=${mark || omitted}>${markOf(mark, contents.isPlain)}${titleOf(contents, line)}${
     value ? html` <span class="amount">${unbroken(value)}</span>` : omitted}${

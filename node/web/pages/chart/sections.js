@@ -13,9 +13,9 @@ import { COLUMNS, tablesOf } from './tables.js';
  * @param {Section} section
  */
 export function gapsOf(contents, { id, isUnknown }) {
-  const { reasons, unread, category } = contents.lacks(id);
+  const { reasons, unread, category, isRoutine } = contents.lacks(id);
   return [
-    reasons.length ? html`<p class="lack">${words(`chart.lacks.${id}`, { why: reasons.join('; ') })}</p>` : omitted,
+    reasons.length ? html`<p class=${isRoutine ? 'note' : 'lack'}>${words(`chart.lacks.${id}`, { why: reasons.join('; ') })}</p>` : omitted,
     unread ? html`<p class="unread">${markOf('check')}${words('chart.unread', { count: unread, kind: words(`kind.${category}`) })}</p>` : omitted,
     isUnknown && !reasons.length && !unread ? html`<p class="note">${words('chart.unknown')}</p>` : omitted,
   ];

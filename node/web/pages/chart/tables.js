@@ -2,14 +2,14 @@
 import { words } from '../../words/words.js';
 import { grouped } from '../summary/entries.js';
 import { html, omitted } from '../template.js';
-import { dateOf, markOf, openLine, titleOf, unbroken } from './lines.js';
+import { dateOf, markOf, openLine, ownNotes, titleOf, unbroken } from './lines.js';
 import { sparkline } from './plots.js';
 
 /** @typedef {import('./contents.js').Contents} Contents */
 /** @typedef {import('./contents.js').Line} Line */
 
 /** @type {Record<string, string[]>} */
-export const COLUMNS = { medicines: ['medicine', 'dose', 'date', 'hospital'], results: ['test', 'value', 'range', 'date', 'hospital'] };
+export const COLUMNS = { medicines: ['medicine', 'dose', 'date', 'hospital'], results: ['test', 'value', 'range', 'trend', 'date', 'hospital'] };
 
 /**
  * Each step of a dosage begins a line.
@@ -26,14 +26,13 @@ const clausesOf = (text) => text.split(/(?<=;) /).map((step, place) => html`${pl
  */
 function rowOf(contents, line, section) {
   const { mark, value, flag, range, series, stressed, folded, hospitals, isProse } = line;
-  /** @type {string[]} */
-  const notes = line.notes.filter((/** @type {string} */ note) => note !== words('chart.by', { who: hospitals[0] }));
+  const notes = ownNotes(line);
   const isResult = section === 'results';
   return html`<tbody class="entry" data-mark=${mark || omitted}><tr>
     <th scope="rowgroup">${markOf(mark, contents.isPlain)}${titleOf(contents, line)}</th>
-    <td class=${isProse ? 'amount prose' : 'amount'} colspan=${isProse ? 2 : 1}>${isResult ? unbroken(value) : clausesOf(value)}${
+    <td class=${isProse ? 'amount prose' : 'amount'} colspan=${isProse ? 3 : 1}>${isResult ? unbroken(value) : clausesOf(value)}${
       flag ? html` <span class="flag">${flag}</span>` : omitted}</td>
-    ${isResult && !isProse ? html`<td class="range">${range || html`<span class="note">${words('chart.noRange')}</span>`}${
+    ${isResult && !isProse ? html`<td class="range">${range ? range.split(/( )/).map(unbroken) : html`<span class="note">${words('chart.noRange')}</span>`}</td><td class="plotted">${
       series ? sparkline(series, () => openLine(contents, line)) : omitted}</td>` : omitted}
     <td class="date">${clausesOf(dateOf(line))}</td>
     <td class="source">${hospitals.join(', ')}</td></tr>
@@ -50,8 +49,8 @@ function rowOf(contents, line, section) {
 export function tablesOf(contents, lines, section) {
   /** @type {[string, Line[]][]} */
   const groups = [...grouped(lines, (/** @type {Line} */ { group }) => group)];
-  return groups.map(([group, same], place) => {
-    const table = html`<table class=${place ? 'facts more' : 'facts'}><thead><tr>${COLUMNS[section].map((name) => html`<th scope="col" class=${name}>${
+  return groups.map(([group, same]) => {
+    const table = html`<table class="tabular"><thead><tr>${COLUMNS[section].map((name) => html`<th scope="col" data-column=${name}>${
       words(`chart.column.${name}`)}</th>`)}</tr></thead>${same.map((line) => rowOf(contents, line, section))}</table>`;
     if (group === 'usual') return html`<details class="group" data-group=${group} ?open=${contents.isPlain}><summary>${words('chart.group.usual')} (${same.length})</summary>${table}</details>`;
     return html`<div data-group=${group || 'current'}>${group ? html`<h3>${words(`chart.group.${group}`)}</h3>` : omitted}${table}</div>`;

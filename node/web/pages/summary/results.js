@@ -98,7 +98,7 @@ function earlierRange(item, earlier) {
   if (!other) return {};
   const [{ number, comparator }, { low, high }] = [item.value, item.parts ? {} : other.limits];
   return {
-    range: words('chart.earlierRange', { range: other.range, day: sourceWords(item, other) }),
+    range: words('chart.earlierRange', other), origin: words('chart.rangeOf', { day: sourceWords(item, other) }),
     outside: number > high && !comparator.startsWith('<') ? words('chart.aboveEarlier') : number < low && !comparator.startsWith('>') && words('chart.belowEarlier'),
   };
 }
@@ -111,7 +111,7 @@ function resultLine(same, ofTest) {
   const series = ofTest.filter((each) => seriesKey(each) === seriesKey(item));
   const earlier = series.filter((each) => isBefore(each, item));
   const newer = ofTest.find((each) => isBefore(item, each));
-  const { range = item.range, outside } = earlierRange(item, earlier);
+  const { range = item.range, outside, origin } = earlierRange(item, earlier);
   const isOtherGroup = isLasting(item) && ofTest.some((each) => each.value.text !== item.value.text);
   const doubts = unique([outside, isUncompared && words('chart.notCompared'), !flag && isUnjudgedFinding(item) && words('chart.notJudged'), isOtherGroup && words('chart.otherGroup')]);
   const remarks = remarksOf(item);
@@ -121,7 +121,7 @@ function resultLine(same, ofTest) {
   return line([...same, ...earlier].flatMap((each) => each.parts ?? [each]), {
     title, value: amountOf(item), flag, range, mark, group, hospitals: [item.hospital], moment: item.when,
     rank: RANKS[group || (isCritical && !newer ? 'critical' : mark && Number.isNaN(item.at) ? 'undated' : 'other')],
-    notes: [...doubts, ...remarks, !isLasting(item) && trendOf(item, earlier[0]), newer && words('chart.newer', { value: amountOf(newer), day: sourceWords(item, newer) })],
+    notes: [...doubts, origin, ...remarks, !isLasting(item) && trendOf(item, earlier[0]), newer && words('chart.newer', { value: amountOf(newer), day: sourceWords(item, newer) })],
     stressed: [...doubts, ...remarks],
     codes: item.codes, test: item.test, isBloodGroup: isLasting(item), series: seriesOf([item, ...earlier]), history: () => seriesOf(ofTest),
   });
@@ -144,7 +144,7 @@ function toldApart(lines) {
 /** The results that a laboratory has put into its report. */
 export const containedResults = (entry) => list(entry.resource.contained).filter((each) => each?.resourceType === 'Observation').map((observation) => {
   const modifiers = unique([...unknownModifiers({ ...entry.resource, contained: null }), ...unknownModifiers(observation)]);
-  const resource = { contained: entry.resource.contained, ...observation };
+  const resource = { contained: list(entry.resource.contained).filter((each) => each?.resourceType === 'Specimen'), ...observation };
   return { ...entry, resource, type: 'Observation', ...dated(momentOf(resource) || entry.when, entry.now), modifiers, unknown: modifiers };
 });
 
@@ -161,8 +161,9 @@ export function results(observations, reports, find) {
   const tests = grouped(items, (item) => item.test || JSON.stringify([item.title, isLasting(item) || [amountOf(item), item.when]]));
   section.lines.push(...toldApart([...tests.values()].flatMap(linesOfTest)));
   for (const entry of reports) {
-    const { conclusion, conclusionCode, presentedForm, status } = entry.resource;
-    const value = string(conclusion) || list(conclusionCode).map(named).join(', ');
+    const { conclusion, conclusionCode, presentedForm, status, result, contained } = entry.resource;
+    const isEmpty = status !== 'cancelled' && ![presentedForm, result, contained].some((each) => list(each).length);
+    const value = string(conclusion) || list(conclusionCode).map(named).join(', ') || (isEmpty && words('chart.noValue'));
     const about = saysCritical(value) ? { rank: RANKS.critical, mark: 'danger' } : { rank: RANKS.other };
     if (value) section.lines.push(line([entry], { ...about, moment: entry.when, title: nameOf(entry) || words('chart.report'), value, isProse: true, notes: [statusNote(entry.resource)] }));
     else if (!list(presentedForm).length) section.leave(status === 'cancelled' ? 'chart.left.cancelled' : 'chart.left.index', entry, nameOf(entry));
