@@ -6,7 +6,7 @@ import shlex
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from datetime import datetime
 from functools import partial
 from io import BytesIO
@@ -39,7 +39,7 @@ from node.config import SOURCE_SEARCHES, Config, Home, load_config
 from node.source.bulk import JOB, MANIFEST, ExportError, ExportIndex, ExportWish, fetch_export
 from node.source.checks import check_emergency, check_file
 from node.source.ehr import Ehr, EhrError
-from node.source.patients import IdentityError, find_by_numbers
+from node.source.patients import IdentityError, find_by_numbers, successor_of
 
 POLL_S = 0.2
 DELETIONS_AT_ONCE = 20
@@ -53,6 +53,8 @@ _STANDINGS = {
     "source.no_number": "have no number of patient_number_system, and were left out",
     "source.no_patient": "have no Patient resource in the export, and were left out",
     "registration.objected": "have objected, and were left out",
+    "patient.protected": "are protected by the EHR, and were left out",
+    "patient.forgotten": "were forgotten, and left out",
     "record.not_permitted": "are registered at another hospital, do not let this one add records, and were left out",
     "registration.incomplete": "lack a name or a birth date, and were left out",
 }
@@ -61,7 +63,15 @@ _MISSING = (
     "if the EHR has deleted them, import again with --missing withdraw; if not, with --missing keep"
 )
 _PASSING = {"http.busy", "mempool.full", "tx.not_committed", "labels.unreachable", "source.unreachable"}
-_EXPECTED = {"linked", "registered", "patient.unknown", "registration.objected", "record.not_permitted"}
+_EXPECTED = {
+    "patient.protected",
+    "patient.forgotten",
+    "linked",
+    "registered",
+    "patient.unknown",
+    "registration.objected",
+    "record.not_permitted",
+}
 
 T = TypeVar("T")
 
@@ -331,6 +341,7 @@ def _import_patients(
 
     def send(name: str, resources: Sequence[bytes], **more: object) -> ExportedPatient:
         stated = {"name": name, "patient": index.content(name), "resources": resources, "registers": registers}
+        stated |= {"survivor": survivor} if (survivor := _survivor(index, name)) else {}
         body = msgspec.msgpack.encode(stated | more)
         return _patiently(lambda: session.node.upload("/v1/source/exports", BytesIO(body), len(body), ExportedPatient))
 
@@ -358,6 +369,17 @@ def _import_patients(
     for name in index.without_records() if missing else ():
         results.update(send(name, (), inventory=inventory(name), registers=False).results)
     return standings, results, refused
+
+
+def _survivor(index: ExportIndex, name: str) -> bytes:
+    """Return the Patient of an export that replaces one after all merges; empty if there is none."""
+    seen, content, found = {name}, index.content(name), b""
+    with suppress(ValueError, RecursionError):  # The node names a Patient that cannot be read.
+        while content and (name := successor_of(json.loads(content))) and name not in seen:
+            seen.add(name)
+            content = index.content(name)
+            found = content or found
+    return found
 
 
 def _patiently(request: Callable[[], T]) -> T:

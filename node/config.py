@@ -158,6 +158,9 @@ _ResourceType = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}\Z")]
 _Search = Annotated[str, msgspec.Meta(pattern=r"\A[A-Z][A-Za-z]{1,63}(\?[!-\"$-~]{1,500})?\Z")]
 
 
+ProtectionPolicy = Literal["closed", "emergency", "open"]
+
+
 class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The EHR at ``fhir``, from which the node copies a patient's file when somebody may read it. Off without it.
 
@@ -169,6 +172,7 @@ class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
     ``mllp`` is ``HOST:PORT`` for HL7 version 2 from ``mllp_senders``, or ``off``. ``mllp_authority`` is the assigning
     authority of the hospital's numbers. ``mllp_number_types`` are their types. An admission declares a treatment of
     ``treatment_days``; none with 0.
+    ``protected_patients`` says what opens the records of patients whom the EHR protects.
     """
 
     fhir: _WebAddress = ""
@@ -186,6 +190,7 @@ class SourceSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw
     mllp_senders: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ()
     mllp_authority: Annotated[str, msgspec.Meta(max_length=255)] = ""
     mllp_number_types: Annotated[tuple[str, ...], msgspec.Meta(max_length=64)] = ("MR", "MRN", "PI", "PT")
+    protected_patients: ProtectionPolicy = "closed"
     treatment_days: Annotated[int, msgspec.Meta(ge=0, le=89)] = 14
 
 

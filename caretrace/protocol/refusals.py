@@ -1333,6 +1333,15 @@ AT_THE_NODE: dict[str, Refusal] = {
         "a patient without a key needs a number, a name and a birth date",
         "store them first: caretrace patient name",
     ),
+    "patient.protected": Refusal(
+        "the hospital protects this patient: it needs their consent to share their records",
+        "ask the patient, or the hospital that has the records",
+        "refused",
+    ),
+    "patient.forgotten": Refusal(
+        "the hospital has forgotten this patient, and takes nothing about them from its EHR",
+        "if they have returned, store their name again: caretrace patient name",
+    ),
     "file.frozen": Refusal(
         "the hospital has frozen this patient's file, so nobody can read its records",
         "ask the hospital that has the record",

@@ -60,6 +60,7 @@ class ExportedFile(msgspec.Struct, forbid_unknown_fields=True):
     resources: Annotated[list[bytes], msgspec.Meta(max_length=4096)] = []
     registers: bool = True
     inventory: Inventory | None = None
+    survivor: bytes = b""
 
 
 class DeletedResources(msgspec.Struct, forbid_unknown_fields=True):
@@ -133,7 +134,8 @@ class SourceRoutes:
         """File one patient's part of a Bulk Data export. Doing it again changes nothing.
 
         The body is a MessagePack map: ``name`` is ``Patient/id``, and ``patient`` and ``resources`` are lines of the
-        export. With ``registers`` false, the node registers no patient without a key. An ``inventory`` has the
+        export. With ``registers`` false, the node registers no patient without a key.
+        ``survivor`` is the line of the Patient into which this one was merged. An ``inventory`` has the
         ``names`` of all their resources in the export, so that the node finds the ``missing`` ones.
         """
         try:
@@ -147,7 +149,12 @@ class SourceRoutes:
             raise ProblemError(400, "request.invalid", "each resource needs a type and an id", field="resources")
         with self._as_problems():
             done = await self._source.exports.take(
-                stated.name, stated.patient, resources, stated.inventory, registers=stated.registers
+                stated.name,
+                stated.patient,
+                resources,
+                stated.inventory,
+                registers=stated.registers,
+                survivor=stated.survivor,
             )
         return ExportedPatient(
             patient=encode_did(done.patient) if done.patient else None,

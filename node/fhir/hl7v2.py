@@ -191,6 +191,10 @@ class Message:
         """Return the first component of such a field; empty if there is none."""
         return next((parts[0] for parts in self.all(name, number)), "")
 
+    def pairs(self, name: str, one: int, other: int) -> list[tuple[str, str]]:
+        """Return the first components of two fields, for each segment with a name."""
+        return [(self._value(each, one), self._value(each, other)) for each in self._named(name)]
+
     def _value(self, segment: hl7.Segment, number: int) -> str:
         return next((parts[0] for parts in self._field(segment, number)), "")
 

@@ -3,6 +3,7 @@
 import re
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from datetime import datetime
 from hashlib import blake2b
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -10,9 +11,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 if TYPE_CHECKING:
     from node.fhir.hl7v2 import Message
 
-_SEGMENTS = (b"MSH", b"EVN", b"PID", b"PV1", b"MRG")
+_SEGMENTS = (b"MSH", b"EVN", b"PID", b"PD1", b"PV1", b"PV2", b"MRG", b"ARV")
 _LINE = re.compile(rb"[^\r\n]+")
 _TIME = re.compile(r"([0-9]{8,14})(?:\.[0-9]*)?([+-][0-9]{4})?")
+_INDICATORS = (("PD1", 12), ("PV2", 22))
+_NO_RESTRICTIONS = ("NO", "OI")
+"""None, and opt in."""
 SEGMENTS_BYTES_MAX = 64 << 10
 
 
@@ -25,14 +29,19 @@ class Identifier(NamedTuple):
 
 
 class Subject(NamedTuple):
-    """The patient of one PID segment, and the numbers that a merge takes away."""
+    """The patient of one PID segment, and the numbers that a merge takes away.
+
+    ``protections`` are the restrictions of access that the message sets or ends, such as ``PD1-12`` or ``ARV LOC``.
+    """
 
     identifiers: tuple[Identifier, ...]
     merged: tuple[Identifier, ...]
     resource: dict[str, Any]
+    protections: dict[str, bool]
 
 
-class Notice(NamedTuple):
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Notice:
     """A message without its clinical content. ``kind`` and ``event`` are such as ADT and A01.
 
     Attributes:
@@ -68,6 +77,7 @@ def read_notice(message: bytes) -> Notice:
     if len(header) < 9:
         raise ValueError("it does not begin with a whole MSH segment")
     lines = [each for line in _LINE.finditer(message) if (each := line[0].lstrip())[:3] in _SEGMENTS]
+    lines = [each for each in lines if each.rstrip() not in (b"PD1", b"PV2")]
     if sum(map(len, lines)) > SEGMENTS_BYTES_MAX:
         raise ValueError(f"its segments about patients have more than {SEGMENTS_BYTES_MAX} bytes")
     if sum(each.startswith(b"MSH") for each in lines) > 1:
@@ -75,7 +85,8 @@ def read_notice(message: bytes) -> Notice:
     if not all(each[3:4] == lines[0][3:4] for each in lines):
         raise ValueError("a segment has no fields, or another separator than MSH")
     first, *others = _text_of(b"\r".join(lines), header[17] if len(header) > 17 else "").split("\r")
-    groups = re.split(r"\r(?=PID)", "\r" + "\r".join(others))[1:]
+    # Since version 2.9, ARV comes before the first patient.
+    start, *groups = re.split(r"\r(?=PID)", "\r".join((first, *others)))
     with header_errors():
         whole = Message("\r".join((first, *others)))
         kind, event, *_ = next(whole.all("MSH", 9), ["", ""])
@@ -89,7 +100,7 @@ def read_notice(message: bytes) -> Notice:
             visit=whole.first("PV1", 19).strip('"'),
             former_visit=whole.first("MRG", 5).strip('"'),
             is_correction=kind.upper() == "MDM" or _has_corrected_order(message, lines[0][3:4]),
-            subjects=tuple(_subject_of(Message(f"{first}\r{each}")) for each in groups),
+            subjects=tuple(_subject_of(Message(f"{start}\r{each}")) for each in groups),
         )
 
 
@@ -139,4 +150,16 @@ def _subject_of(message: "Message") -> Subject:
         found = (each for each in message.all(segment, field) if each[0])
         return tuple(Identifier(each[0], message.authorities(each[3]), each[4].upper()) for each in found)
 
-    return Subject(identifiers("PID", 3), identifiers("MRG", 1), message.patients()[0])
+    return Subject(identifiers("PID", 3), identifiers("MRG", 1), message.patients()[0], _protections(message))
+
+
+def _protections(message: "Message") -> dict[str, bool]:
+    """Read the protection indicators and the access restrictions. A field that is empty changes nothing."""
+    stated = {f"{segment}-{field}": message.first(segment, field).upper() for segment, field in _INDICATORS}
+    found = {name: value not in ("N", "0", '""') for name, value in stated.items() if value}
+    for action, value in message.pairs("ARV", 2, 3):
+        if value.upper() in _NO_RESTRICTIONS:
+            found["ARV"] = False
+        else:
+            found[f"ARV {value.upper()[:32]}".strip()] = action.upper() != "D"
+    return found

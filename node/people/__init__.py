@@ -4,6 +4,7 @@
 |---|---|
 | ``patient_names`` | stores patients' names and numbers, and searches for patients |
 | ``unclaimed`` | registers patients who have no key, and stores their objections |
+| ``protections`` | stores which patients the EHR protects, and which were forgotten |
 | ``other_files`` | stores a person's other files, which ``namesakes`` and ``links`` learn of |
 | ``forgetting`` | forgets a patient, and again after a restoration or a merger |
 | ``tombstone_exchange`` | gives the tombstones for that to the other members, and gets them back |

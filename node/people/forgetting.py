@@ -26,6 +26,7 @@ from node.member.context import MemberContext
 from node.member.followers import Follower
 from node.member.threads import in_thread
 from node.people.patient_names import Cause, PatientNames, SearchNote, SearchNotes, plain_number
+from node.people.protections import Protections
 from node.people.tombstone_exchange import TombstoneExchange
 from node.people.unclaimed import Objection, Objections
 from node.vault.data_keys import DataKeys
@@ -62,10 +63,14 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
 
 
 class _Progress(msgspec.Struct, frozen=True):
-    """How far a tombstone was carried out. Until the end, ``people`` has the names to look for in the notes."""
+    """How far a tombstone was carried out. Until the end, ``people`` has the names to look for in the notes.
+
+    ``is_marked``: the numbers are marked, so that the EHR does not bring the name back. Release 0.6.0 did not do that.
+    """
 
     step: Literal["begun", "removed", "done"]
     people: tuple[Demographics, ...] = ()
+    is_marked: bool = False
 
 
 class PatientData(NamedTuple):
@@ -123,7 +128,7 @@ class _Eraser:
 
     def unfinished(self, encrypted: Iterable[bytes]) -> dict[bytes, Tombstone]:
         """Return, by id, those tombstones that open and are not done here."""
-        due = (each for each in encrypted if (progress := self._load(id_of(each))) is None or progress.step != "done")
+        due = (each for each in encrypted if (progress := self._load(id_of(each))) is None or not progress.is_marked)
         opened = {id_of(each): self.open(each) for each in due}
         if count := [*opened.values()].count(None):
             log.warning("%d tombstones do not open with the keys of this home, and are not carried out", count)
@@ -148,6 +153,8 @@ class _Eraser:
         """Remove everything but the notes of searches. Return how many addresses or ids there were."""
         data, found = self._data, 0
         numbers = await in_thread(data.names.numbers_to_forget, tombstone.did, tombstone.numbers)
+        if tombstone.subject == "names":
+            await in_thread(Protections(data.data_keys).note_forgotten, numbers)
         if (progress := await in_thread(self._load, name)) is None:
             people = await in_thread(data.names.stored, numbers) if tombstone.subject == "names" else []
             await in_thread(self._keep, name, progress := _Progress("begun", tuple(people)))
@@ -174,7 +181,7 @@ class _Eraser:
         with self._progress.store.together():
             for name in names:
                 self._progress.erase(name)
-                self._keep(name, _Progress("done"))
+                self._keep(name, _Progress("done", is_marked=True))
 
     def _load(self, name: bytes) -> _Progress | None:
         content = self._progress.get(name)

@@ -30,6 +30,7 @@ from node.member.context import MemberContext
 from node.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, why_refused
 from node.member.threads import in_thread
 from node.people.patient_names import DESK_SYSTEM, Cause, Match, PatientNames, PatientNumbers, plain_number
+from node.people.protections import PROTECTED, Protections
 from node.vault.data_keys import DataKeys
 from node.vault.errors import VaultUnreachableError
 
@@ -169,10 +170,11 @@ class IdentityChecks:
 
 
 def adopt_desk_notes(old: DataKeys, own: DataKeys, renamed: Callable[[str], str]) -> None:
-    """Add a predecessor's objections and checks. ``renamed`` returns what one of its numbers is called here."""
+    """Add a predecessor's objections, checks and marks. ``renamed`` returns what one of its numbers is called."""
     objections, old_checks, checks = Objections(own), IdentityChecks(old), IdentityChecks(own)
     for objection in Objections(old).all():
         objections.add(Objection(renamed(objection.number), objection.cause))
+    Protections(own).adopt(old, renamed)
     for patient in old_checks.patients():
         for check in old_checks.of(patient):
             checks.add(patient, check)
@@ -182,7 +184,14 @@ class Registrar:
     """Finds the file of a hospital's patient, and registers one without a key if there is none."""
 
     def __init__(
-        self, context: MemberContext, data_keys: DataKeys, numbers: PatientNumbers, names: PatientNames, *, is_on: bool
+        self,
+        context: MemberContext,
+        data_keys: DataKeys,
+        numbers: PatientNumbers,
+        names: PatientNames,
+        protections: Protections,
+        *,
+        is_on: bool,
     ) -> None:
         """``is_on`` is the setting ``register_without_key``."""
         self._context = context
@@ -191,6 +200,7 @@ class Registrar:
         self._names = names
         self.is_on = is_on
         self.objections = Objections(data_keys)
+        self.protections = protections
         self.checks = IdentityChecks(data_keys)
         self._changing = trio.Lock()
 
@@ -204,7 +214,7 @@ class Registrar:
 
         Raises:
             RegistrationError: the code is ``registration.off``, ``.version``, ``.objected``, ``.incomplete``,
-                ``patient.another``, ``patient.unconfirmed``, or the ledger's.
+                ``patient.another``, ``.unconfirmed``, ``.protected``, or the ledger's.
             VaultError: the node cannot read or store the numbers.
         """
         async with self._changing:
@@ -216,6 +226,8 @@ class Registrar:
                 await self._link(did, numbers, person)
                 return PatientFile(did, is_new=False)
             self._require_possible(person)
+            if await in_thread(self.protections.policy_for, numbers) == "closed":
+                raise RegistrationError(PROTECTED, "the EHR protects this patient, so they get no file without a key")
             seed = await in_thread(self._seed_for, numbers)
         await self._commit(seed, timeout_s)
         async with self._changing:
@@ -230,7 +242,7 @@ class Registrar:
     async def for_emergency(self, matches: Sequence[Match]) -> tuple[list[Match], bool]:
         """Register the patients whom an emergency has found, and tell whether that is finished.
 
-        Those who have objected, or cannot be registered, are returned without a DID.
+        Those who have objected, are protected, or cannot be registered, are returned without a DID.
         """
         found, errors = list(matches), list[RegistrationError]()
 
@@ -242,7 +254,7 @@ class Registrar:
                 except RegistrationError as error:
                     log.warning("an emergency has found a patient who is not registered: %s", error)
                     errors.append(error)
-            elif did and await self.has_objected(did):
+            elif did and (await self.has_objected(did) or await in_thread(self._is_hidden, did)):
                 did = None
             found[place] = msgspec.structs.replace(match, did=did)
 
@@ -250,6 +262,22 @@ class Registrar:
             for place, match in enumerate(matches):
                 nursery.start_soon(register, place, match)
         return found, not any(each.is_passing for each in errors)
+
+    def _is_hidden(self, did: bytes) -> bool:
+        is_keyless = is_unclaimed(self._context.state, did)
+        return is_keyless and self.protections.policy_for(self._numbers.numbers_of(did)) == "closed"
+
+    def is_forgotten(self, numbers: Sequence[str]) -> bool:
+        """Tell whether a patient was forgotten, and the hospital has not stored their name again. This blocks."""
+        if not self.protections.was_forgotten(numbers):
+            return False
+        typed = (f"{DESK_SYSTEM}|{each.rpartition('|')[2]}" for each in numbers)
+        return not any(known.person.name for known in map(self._names.by_number, (*numbers, *typed)) if known)
+
+    def note_return(self, did: bytes, numbers: Sequence[str], person: Demographics) -> None:
+        """Store the name of a forgotten patient who is admitted again. This blocks."""
+        if self.is_forgotten(numbers):
+            self._names.learn(did, self._numbers.numbers_of(did), person)
 
     async def lacks_check(self, call: Transaction) -> bool:
         """Tell whether a call gives an unclaimed file to somebody whom nobody here has checked in the last hour.

@@ -17,7 +17,8 @@ from msgspec.structs import replace
 
 from caretrace.protocol.codes import EMERGENCY_PURPOSE, HIDDEN_MARK, marks_in
 from caretrace.protocol.declaring import StateReader
-from caretrace.protocol.treatment import BY_CLAIM
+from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
+from node.config import ProtectionPolicy
 from node.contracts.access import (
     about_record,
     decide_for_delegate,
@@ -35,6 +36,7 @@ from node.fhir.facts import NOT_STRICT
 from node.member.context import MemberContext
 from node.people.other_files import OtherFiles, PersonsFiles
 from node.people.patient_names import PatientNumbers
+from node.people.protections import PROTECTED, Protections
 from node.people.unclaimed import Objections
 from node.records.closures import Closures, freezes_all
 from node.records.held_records import find_label_key
@@ -60,6 +62,7 @@ class RecordClearance:
 
     Attributes:
         closed: the code of the reason why nobody gets it.
+        protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
         is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
     """
 
@@ -67,6 +70,7 @@ class RecordClearance:
     entry: RecordEntry
     known: RecordFacts
     closed: str
+    protection: ProtectionPolicy
     other_files: PersonsFiles
     is_sensitive: bool
 
@@ -76,6 +80,10 @@ class RecordClearance:
             return self.closed
         if is_shut_by_holder(state, permit, self.entry, time_ms, self.known):
             return DENIED
+        if (self.protection != "open" and permit.consent == BY_TREATMENT) or (
+            self.protection == "closed" and permit.case
+        ):
+            return PROTECTED
         if permit.requester == self.entry.patient:
             return ""
         if (permit.consent, permit.study, permit.case) == (None, None, None):
@@ -87,6 +95,10 @@ class RecordClearance:
         """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
         if not treatment.covers(self.record, self.known):
             return DENIED
+        if self.protection != "open" and not self.closed:
+            treatment = treatment.by_consent(with_emergencies=self.protection == "emergency")
+            if not treatment.covers(self.record, self.known):
+                return PROTECTED
         if self.closed or not any(self.other_files):
             return self.closed
         ways = [(each, False) for each in treatment.purposes] + [(EMERGENCY_PURPOSE, True)] * treatment.is_emergency
@@ -181,6 +193,7 @@ class _FileFacts(NamedTuple):
 
     frozen_by: tuple[str, ...]
     is_objected: bool
+    protection: ProtectionPolicy
     other_files: PersonsFiles
 
 
@@ -192,13 +205,21 @@ class Clearance:
             ``WithheldError``. The gatekeeper awaits them for each permit.
     """
 
-    def __init__(self, context: MemberContext, data_keys: DataKeys, closures: Closures, files: OtherFiles) -> None:
+    def __init__(
+        self,
+        context: MemberContext,
+        data_keys: DataKeys,
+        closures: Closures,
+        files: OtherFiles,
+        protections: Protections,
+    ) -> None:
         """Use a node's parts."""
         self._context = context
         self._data_keys = data_keys
         self._numbers, self._objections = PatientNumbers(data_keys), Objections(data_keys)
         self.closures = closures
         self.other_files = files
+        self.protections = protections
         self.permit_checks: list[Callable[[AccessEntry, RecordEntry], Awaitable[None]]] = []
 
     def for_request(self) -> Callable[[bytes, RecordFacts | None], RecordClearance]:
@@ -211,14 +232,17 @@ class Clearance:
     def is_restricted(self, patient: bytes) -> bool:
         """Tell whether a file's records may be refused for a reason that an answer must mention. This blocks."""
         facts = self._of_file(patient)
-        return bool(facts.frozen_by or facts.is_objected or any(facts.other_files))
+        return bool(facts.frozen_by or facts.is_objected or facts.protection != "open" or any(facts.other_files))
 
     def _of_file(self, patient: bytes) -> _FileFacts:
         state = self._context.state
-        is_objected = is_unclaimed(state, patient) and self._objections.find(self._numbers.numbers_of(patient))
+        numbers, is_keyless = self._numbers.numbers_of(patient), is_unclaimed(state, patient)
+        is_objected, protection = is_keyless and self._objections.find(numbers), self.protections.policy_for(numbers)
+        if protection == "closed" and not is_keyless:
+            protection = "emergency"  # A patient with a key decides about emergencies herself.
         frozen_by = tuple(each.signed.closure.member for each in self.closures.freezes(patient))
         files = self.other_files.of(state, patient)
-        return _FileFacts(frozen_by, bool(is_objected), files)
+        return _FileFacts(frozen_by, bool(is_objected), protection, files)
 
     def _of_record(
         self, of_file: Callable[[bytes], _FileFacts], record: bytes, known: RecordFacts | None
@@ -233,6 +257,7 @@ class Clearance:
             entry=entry,
             known=known,
             closed=self._why_closed(record, entry, file),
+            protection=file.protection,
             other_files=file.other_files,
             is_sensitive=any(file.other_files) and self._is_sensitive(entry.patient, record, known.together),
         )

@@ -120,7 +120,7 @@ class Admissions:
             raise MessageError("source.message_invalid", "it has no PID segment")
         for subject in notice.subjects:
             numbers = self._own(subject.identifiers, "PID-3")
-            if event in (*ADMISSIONS, *DISCHARGES, *MERGES, UNLINK) or (event and notice.former_visit):
+            if event in (*ADMISSIONS, *DISCHARGES, *MERGES, UNLINK) or subject.protections or notice.former_visit:
                 async with self._locks.setdefault(numbers[0], trio.Lock()):
                     await self._act_once(notice, subject, numbers)
             if (patient := await self._owner(numbers)) and await self._pulls.due(patient) is not None:
@@ -132,11 +132,14 @@ class Admissions:
     async def _act_once(self, notice: Notice, subject: Subject, numbers: Sequence[str]) -> None:
         """Carry out an event for one patient, unless this message was carried out before."""
         patient, histories = await self._owner(numbers), self._progress.histories
-        history = await in_thread(histories.of, [*numbers, *(await self._pulls.numbers_of(patient) if patient else ())])
+        all_numbers = [*numbers, *(await self._pulls.numbers_of(patient) if patient else ())]
+        history = await in_thread(histories.of, all_numbers)
         texts = (f"{notice.fingerprint} {notice.subjects.index(subject)}", notice.visit, notice.former_visit)
         message, visit, former_visit = await in_thread(lambda: [*map(histories.key, texts)])
         if message in history.messages:
             return
+        if protections := history.current(subject.protections, notice.event_s):
+            await in_thread(self._registrar.protections.note, all_numbers, protections)
         history.rename(former_visit, visit)
         if notice.event in MERGES:
             await self._merge(numbers[0], self._own(subject.merged, "MRG-1"), notice.event)
@@ -182,16 +185,27 @@ class Admissions:
         return await in_thread(owner_of, self._numbers, numbers)
 
     async def _admit(self, subject: Subject, numbers: Sequence[str], reason: Reason) -> None:
-        """Register the patient if that is permitted, and declare the treatment."""
+        """Register the patient and declare the treatment, unless the hospital or the patient has decided otherwise."""
+        registrar, person = self._registrar, demographics_of([subject.resource])
+        known = await self._owner(numbers)
+        if not known and registrar.is_on and registrar.protections.policy != "open":
+            await self._pulls.find_labels(numbers)
+        all_numbers = [*numbers, *(await self._pulls.numbers_of(known) if known else ())]
+        if await in_thread(registrar.protections.policy_for, all_numbers) != "open":
+            return
         try:
-            patient, _ = await self._registrar.register(numbers, demographics_of([subject.resource]))
+            patient, _ = await registrar.register(numbers, person)
         except RegistrationError as error:
             if error.code in ("registration.off", "registration.objected"):
                 return
             raise MessageError(error.code, str(error), is_passing=error.is_passing) from None
         if differences := await self._numbers.differences(patient, numbers, traits_of([subject.resource])):
-            known = f"this hospital knows the number {numbers[0].partition('|')[2]}"
-            raise MessageError("patient.unconfirmed", f"{known} with another {' and '.join(differences)}")
+            said = f"this hospital knows the number {numbers[0].partition('|')[2]}"
+            raise MessageError("patient.unconfirmed", f"{said} with another {' and '.join(differences)}")
+        await in_thread(registrar.note_return, patient, numbers, person)
+        await self._declare(patient, reason)
+
+    async def _declare(self, patient: bytes, reason: Reason) -> None:
         state, days = self._context.state, self._settings.treatment_days
         if days and TREATMENT_GROUND.get(state) is not None:
             # By the newest block, so that the treatment permits the next read.
@@ -216,6 +230,7 @@ class Admissions:
             before, survivor = await self._owner([old]), await self._owner([number])
             if objection := await in_thread(self._registrar.objections.find, [old]):
                 await in_thread(self._registrar.objections.add, replace(objection, number=number))
+            await in_thread(self._registrar.protections.pass_on, old, number)
             if before and not survivor:
                 await self._link(before, number, old)
             elif survivor and not before and event != RENUMBERING:

@@ -50,7 +50,7 @@ class Coverage:
         if question.is_own:
             pulls.occasions.demand(patient, pulls.occasions.kinds, self._just_now_ms() if question.is_export else 0)
         if not (wanted := await pulls.wanted(patient, with_demands=question.is_own)):
-            return FileCoverage()
+            return await self._unfollowed(patient)
         progress = await self._progress.of(patient)
         if self.rereads.outdated(patient, self._to_reread(wanted, progress, question.fresh), progress):
             self.rereads.start(patient, self._to_reread(wanted, progress, FRESH_KINDS))
@@ -79,7 +79,11 @@ class Coverage:
         pulls = self._pulls
         is_own = question.is_own and await pulls.numbers_of(patient) and not await pulls.obstacle(patient)
         wanted = pulls.occasions.kinds if is_own else await pulls.wanted(patient)
-        return await self._inventories.coverage(patient, wanted) if wanted else FileCoverage()
+        return await self._inventories.coverage(patient, wanted) if wanted else await self._unfollowed(patient)
+
+    async def _unfollowed(self, patient: bytes) -> FileCoverage:
+        """Answer for a file that is not kept in step."""
+        return FileCoverage(lacks=(Lack("not_copied", ()),) if await self._pulls.is_abandoned(patient) else ())
 
     async def copy_for_study(
         self, patients: Sequence[bytes], categories: Collection[str], timeout_s: float

@@ -8,7 +8,7 @@ import trio
 from node.fhir.people import birth_dates, demographics_of, distance
 from node.member.context import MemberContext
 from node.people.patient_names import PatientNames, Query
-from node.people.unclaimed import Objections
+from node.people.unclaimed import Registrar
 from node.source.births import find_by_birth
 from node.source.ehr import Ehr, EhrError
 from node.source.patients import EhrPerson, IdentityError, find_by_numbers
@@ -24,11 +24,11 @@ class Directory:
     """The patients of one hospital's EHR."""
 
     def __init__(
-        self, context: MemberContext, ehr: Ehr, system: str, names: PatientNames, objections: Objections
+        self, context: MemberContext, ehr: Ehr, system: str, names: PatientNames, registrar: Registrar
     ) -> None:
         """``system`` is that of the hospital's numbers."""
         self._context, self._ehr, self._system = context, ehr, system
-        self._names, self._objections = names, objections
+        self._names, self._registrar = names, registrar
 
     async def look_up(self, query: Query) -> bool:
         """Store number and name of the patients who fit a search. Return False if the answer may lack somebody.
@@ -65,11 +65,13 @@ class Directory:
     def _keep(self, person: EhrPerson) -> bool:
         """Store a name under its number, and tell whether the patient has one.
 
-        Nothing is stored if the hospital knows one of the numbers: that patient's name may have been forgotten.
+        Nothing is stored if the hospital knows one of the numbers, or must not register the patient.
         """
-        numbers, stated = person.numbers(self._system), demographics_of(person.resources)
+        numbers, stated, registrar = person.numbers(self._system), demographics_of(person.resources), self._registrar
+        registrar.protections.note_labels(numbers, person.resources)
+        is_closed = registrar.protections.policy_for(numbers) == "closed" or registrar.is_forgotten(numbers)
         if not numbers:
             log.warning("an emergency has missed a patient of the EHR who has no number of patient_number_system")
-        elif not self._objections.find(numbers) and not any(map(self._names.by_number, numbers)):
+        elif not (is_closed or registrar.objections.find(numbers) or any(map(self._names.by_number, numbers))):
             self._names.state(numbers[0], stated)
         return bool(numbers)

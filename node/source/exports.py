@@ -11,11 +11,13 @@ from node.fhir.file_formats import parse_resource
 from node.fhir.people import demographics_of
 from node.member.threads import in_thread
 from node.people.patient_names import PatientNumbers
+from node.people.protections import FORGOTTEN, PROTECTED
 from node.people.unclaimed import Registrar, RegistrationError
-from node.source.ehr import NAME, Ehr
+from node.source.ehr import NAME, Ehr, name_of
 from node.source.intake import SYSTEM, Intake, Tally
 from node.source.inventories import Inventories, Inventory
-from node.source.patients import EhrPerson, is_replaced
+from node.source.merges import Merges
+from node.source.patients import EhrPerson, is_replaced, successor_of
 from node.source.pulls import Pulls, ask
 from node.vault.data_keys import DataKeys
 
@@ -45,18 +47,28 @@ class Exports:
         registrar: Registrar,
         intake: Intake,
         pulls: Pulls,
+        merges: Merges,
         inventories: Inventories,
     ) -> None:
         """``system`` is that of the hospital's numbers."""
         self._ehr, self._system, self._data_keys = ehr, system, data_keys
         self._numbers, self._registrar, self._intake, self._pulls = numbers, registrar, intake, pulls
+        self._merges = merges
         self.inventories = inventories
 
     async def take(
-        self, name: str, stated: bytes, resources: Mapping[str, bytes], inventory: Inventory | None, *, registers: bool
+        self,
+        name: str,
+        stated: bytes,
+        resources: Mapping[str, bytes],
+        inventory: Inventory | None,
+        *,
+        registers: bool,
+        survivor: bytes = b"",
     ) -> ExportedFile:
         """File resources of the patient ``Patient/id``. ``stated`` is that resource, if the export has it.
 
+        ``survivor`` is the Patient of the export that replaces it.
         With an ``inventory``, also find the records that the export no longer has.
 
         Raises:
@@ -64,15 +76,18 @@ class Exports:
         """
         nothing = Tally({}, [])
         try:
-            resource = await self._patient(name, stated)
+            person = await self._person(name, stated, survivor)
         except (FhirError, ValueError, RecursionError):
             return ExportedFile(None, "fhir.invalid", nothing)
-        person = EhrPerson((resource,) if resource else (), self._ehr.base or UNKNOWN_SERVER)
-        if not resource or not (numbers := person.numbers(self._system)):
-            return ExportedFile(None, "source.no_number" if resource else "source.no_patient", nothing)
-        is_known = await in_thread(lambda: any(map(self._numbers.owner, numbers)))
+        first = person._replace(resources=person.resources[:1])
+        if not (numbers := first.numbers(self._system)):
+            return ExportedFile(None, "source.no_number" if person.ids else "source.no_patient", nothing)
+        resource = person.resources[0]
+        is_known = bool(await self._owner(first))
         if not is_known and (not registers or is_replaced(resource)):
             return ExportedFile(None, "patient.unknown", nothing)
+        if obstacle := await in_thread(self._mark, person, numbers, bool(stated), is_known):
+            return ExportedFile(None, obstacle, nothing)
         try:
             patient, is_new = await self._registrar.register(numbers, demographics_of([resource]))
         except RegistrationError as error:
@@ -82,8 +97,9 @@ class Exports:
         if obstacle := await self._pulls.obstacle(patient):
             return ExportedFile(None, obstacle, nothing)
         if not resources:
-            await in_thread(self._remember, name, numbers)
-        tally = await self.inventories.compare(patient, person, inventory) if inventory else nothing
+            await in_thread(self._remember, person)
+        own = person._replace(resources=person.resources[-1:])
+        tally = await self.inventories.compare(patient, own, inventory) if inventory else nothing
         if resources:
             medicines = {} if self._ehr.base else await in_thread(self._medicines, resources)
             filed = await self._pulls.take_export(patient, person, medicines | {**resources})
@@ -104,6 +120,41 @@ class Exports:
                 for patient, record in await self._intake.find(name, server, sender):
                     count += await self._pulls.take_deletion(patient, name, record)
         return count
+
+    async def _person(self, name: str, stated: bytes, survivor: bytes) -> EhrPerson:
+        """Return a patient. A duplicate without a file comes after its survivor, whose file gets its records."""
+        resource = await self._patient(name, stated)
+        person = EhrPerson((resource,) if resource else (), self._ehr.base or UNKNOWN_SERVER)
+        if resource and stated and not is_replaced(resource):
+            await self._undo_merge(name, person)
+        elif resource and (successor := successor_of(resource)) and not await self._owner(person):
+            other = await self._patient(name_of(survivor) or successor, survivor)
+            return person._replace(resources=(other, resource)) if other else person
+        return person
+
+    async def _undo_merge(self, name: str, person: EhrPerson) -> None:
+        """Take a patient out of the file of a survivor whom an earlier export has named."""
+        before = await in_thread(self._data_keys.find_known, _PATIENT + name.encode())
+        if before and (successor := successor_of(parse_resource(before))):
+            survivor = await self._patient(successor, b"")
+            number = person.number_of(person.ids[0], self._system)
+            patient = await self._owner(person._replace(resources=(survivor,))) if survivor else None
+            if patient and await self._pulls.numbers_of(patient) != (number,):
+                await self._merges.separate(patient, [number])
+            await in_thread(self._data_keys.forget_known, _PATIENT + name.encode())
+
+    def _mark(self, person: EhrPerson, numbers: Sequence[str], is_stated: bool, is_known: bool) -> str:
+        """Note a patient's labels. Return the code of the reason why an export must not register them, if any."""
+        protections = self._registrar.protections
+        # A Patient that was only remembered has no labels.
+        if (is_stated and len(person.ids) == 1) or "meta" in person.resources[0]:
+            protections.note_labels(numbers, person.resources)
+        if self._registrar.is_forgotten(numbers):
+            return FORGOTTEN
+        return "" if is_known or protections.policy_for(numbers) == "open" else PROTECTED
+
+    async def _owner(self, person: EhrPerson) -> bytes | None:
+        return await in_thread(lambda: next(filter(None, map(self._numbers.owner, person.numbers(self._system))), None))
 
     async def _patient(self, name: str, stated: bytes) -> dict[str, Any] | None:
         """Return a Patient. An export of changes lacks those that have not changed."""
@@ -130,7 +181,12 @@ class Exports:
                 earlier[name] = stored
         return earlier
 
-    def _remember(self, name: str, numbers: Sequence[str]) -> None:
-        identifiers = [{"system": self._system, "value": each.partition("|")[2]} for each in numbers]
-        patient = {"resourceType": "Patient", "id": name.partition("/")[2], "identifier": identifiers}
-        self._data_keys.keep_known(_PATIENT + name.encode(), msgspec.json.encode(patient))
+    def _remember(self, person: EhrPerson) -> None:
+        """Store the numbers of a patient, and of a duplicate also its survivor."""
+        for own_id in person.ids:
+            numbers = person.without({*person.ids} - {own_id}).numbers(self._system)
+            identifiers = [{"system": self._system, "value": each.partition("|")[2]} for each in numbers]
+            patient: dict[str, Any] = {"resourceType": "Patient", "id": own_id, "identifier": identifiers}
+            if own_id != person.ids[0]:
+                patient["link"] = [{"type": "replaced-by", "other": {"reference": f"Patient/{person.ids[0]}"}}]
+            self._data_keys.keep_known(_PATIENT + f"Patient/{own_id}".encode(), msgspec.json.encode(patient))

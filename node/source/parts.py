@@ -67,13 +67,13 @@ class Source:
         self._copying: list[Follower[bytes]] = [self.first, self.files, self.refreshes] if settings.fhir else []
         self.followers: list[Follower[Any]] = [*self._copying, *([self.upkeep] if system else ())]
         self.followers += [self.coverage.rereads] if settings.fhir else []
-        self.exports = Exports(ehr, system, data_keys, numbers, registrar, intake, pulls, inventories)
+        self.exports = Exports(ehr, system, data_keys, numbers, registrar, intake, pulls, merges, inventories)
         self.admissions = Admissions(context, settings, system, numbers, registrar, pulls, merges, progress, self._want)
         self.listener = Listener(settings.mllp_senders, self.admissions.answer, self.admissions.report)
         if settings.fhir:
             gaps.own = self.coverage.of
             if registrar.is_on:
-                search.look_up = Directory(context, ehr, system, search.names, registrar.objections).look_up
+                search.look_up = Directory(context, ehr, system, search.names, registrar).look_up
         elif system:
             gaps.own = self.coverage.of_exports
 

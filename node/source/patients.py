@@ -134,6 +134,11 @@ def is_replaced(patient: Json) -> bool:
     return "replaced-by" in values_at(patient, "link.type")
 
 
+def successor_of(patient: Json) -> str:
+    """Return the Patient into which one was merged, as ``Patient/id``; empty if it names none."""
+    return next(iter(_linked(patient, "replaced-by")), "")
+
+
 def find_by_numbers(ehr: Ehr, numbers: Sequence[str]) -> EhrPerson:
     """Return the patient who has one of the hospital's numbers, with the patients that are merged with them.
 

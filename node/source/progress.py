@@ -133,7 +133,7 @@ class Copy(msgspec.Struct, frozen=True, array_like=True):
     parts: str = ""
 
 
-class Copies(msgspec.Struct):
+class Copies(msgspec.Struct, kw_only=True):
     """The filed resources of a patient by ``Type/id``, and the patient's numbers at that time.
 
     ``denied`` has the digests of the resources that the patient's consents, up to ``consent``, do not let this hospital

@@ -21,11 +21,12 @@ from node.fhir.file_formats import parse_resource
 from node.fhir.people import contained_in, references_of
 from node.member.context import MemberContext
 from node.member.threads import in_thread
+from node.people.protections import FORGOTTEN
 from node.people.unclaimed import Registrar
 from node.records.filing_plan import FilingError
 from node.records.labels import LabelKeyError
 from node.source.ehr import GONE, NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, by_identifier
-from node.source.intake import NOT_PERMITTED, Intake, Tally, Target, digest_of
+from node.source.intake import NO_FILE, NOT_PERMITTED, Intake, Tally, Target, digest_of
 from node.source.merges import Merges
 from node.source.occasions import Occasions, Since, may_add, outdated
 from node.source.patients import EhrPerson, IdentityError, find_candidates
@@ -42,6 +43,7 @@ STAYS_READ_MAX = 20
 """If resources name more unknown stays, one search for all stays is quicker than their reads."""
 PARTIAL = "source.partial"
 PART_UNREAD = "source.part_unread"
+LABELS_S = 3.0
 PARTS_MAX = 256
 PARTS_FRESH_MS = 86_400_000
 """Letters are large, so a refresh reads them again only after this time."""
@@ -89,7 +91,25 @@ class Pulls:
         """Return the code of the reason why this hospital must not copy a file; empty if it may."""
         if not may_add(self._context.state, patient, self._context.member, self._context.wall_ms()):
             return NOT_PERMITTED
-        return "registration.objected" if await self._registrar.has_objected(patient) else ""
+        if await self._registrar.has_objected(patient):
+            return "registration.objected"
+        is_forgotten = await in_thread(self._registrar.is_forgotten, await self.numbers_of(patient), reads_only=True)
+        return FORGOTTEN if is_forgotten else ""
+
+    async def is_abandoned(self, patient: bytes) -> bool:
+        """Tell whether somebody may read a copy that is not kept in step, because its patient was forgotten."""
+        if not self.occasions.of(patient, is_requested=False, with_demands=False):
+            return False
+        return await self.obstacle(patient) == FORGOTTEN and bool((await self._progress.copies(patient)).entries)
+
+    async def find_labels(self, numbers: Sequence[str]) -> None:
+        """Ask the EHR whether it protects a patient. If it does not answer now, the first pull learns that."""
+        with suppress(EhrError, IdentityError), trio.move_on_after(LABELS_S):
+            if self._ehr.base and not self._ehr.outage:
+                await self._note_labels(numbers, await ask(find_candidates, self._ehr, numbers))
+
+    async def _note_labels(self, numbers: Sequence[str], person: EhrPerson) -> None:
+        await in_thread(self._registrar.protections.note_labels, numbers, person.resources)
 
     async def wanted(self, patient: bytes, *, with_demands: bool = True) -> dict[str, Since]:
         """Return the types that somebody may read, and this hospital may copy. See ``Occasions``."""
@@ -177,6 +197,7 @@ class Pulls:
         try:
             found = await ask(find_candidates, self._ehr, await self.numbers_of(patient), merged)
             person, questions = await self._merges.identify(patient, found)
+            await self._note_labels(await self.numbers_of(patient), person)
         except (IdentityError, EhrRefusedError) as error:
             person, questions = NOBODY, [self._intake.problem(WHOLE_FILE, error.code, error)]
         async with self._progress.change(patient) as progress:
@@ -269,7 +290,7 @@ class Pulls:
             return {}
         if content is not None and not _is_anothers(target.person, content):
             return {name: content}
-        await self._targets.withdraw(target, name, target.copies.entries[name].record)
+        await self._targets.withdraw(target, name, target.copies.entries[name].record, NO_FILE if content else None)
         tally.answers[name] = "withdrawn"
         return {}
 

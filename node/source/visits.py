@@ -5,7 +5,7 @@ digests and times.
 """
 
 import logging
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Literal
 
 import msgspec
@@ -36,11 +36,19 @@ class Visit(msgspec.Struct, frozen=True, array_like=True):
 class History(msgspec.Struct):
     """A patient's visits by the digest of their number (PV1-19), and when each message was carried out.
 
-    Both are in the order of their last change. A visit without a number is not remembered.
+    Both are in the order of their last change. A visit without a number is not remembered. ``protected_s`` is
+    the time of the newest event that has protected the patient.
     """
 
     visits: dict[str, Visit] = {}
     messages: dict[str, int] = {}
+    protected_s: int = 0
+
+    def current(self, protections: Mapping[str, bool], event_s: int) -> dict[str, bool]:
+        """Note the protections of a message. Return them without the ends that are older than a protection."""
+        if any(protections.values()):
+            self.protected_s = max(self.protected_s, event_s)
+        return {name: is_set for name, is_set in protections.items() if is_set or not 0 < event_s < self.protected_s}
 
     def has_ended(self, key: str, event_s: int) -> bool:
         """Tell whether the visit of an admission has ended since. Some hospitals admit again under the same number."""
@@ -104,11 +112,12 @@ class Histories:
         found = [self._read(self._digest(each).encode()) for each in dict.fromkeys(numbers)]
         visits = sorted((pair for each in found for pair in each.visits.items()), key=lambda pair: pair[1].seen_ms)
         messages = sorted((pair for each in found for pair in each.messages.items()), key=lambda pair: pair[1])
-        return History(dict(visits), dict(messages))
+        return History(dict(visits), dict(messages), max(each.protected_s for each in found))
 
     def keep(self, numbers: Sequence[str], history: History) -> None:
         """Store a history under the numbers of a message."""
-        newest = History(dict([*history.visits.items()][-KEPT_MAX:]), dict([*history.messages.items()][-KEPT_MAX:]))
+        visits, messages = [*history.visits.items()][-KEPT_MAX:], [*history.messages.items()][-KEPT_MAX:]
+        newest = History(dict(visits), dict(messages), history.protected_s)
         with self._rows.store.together():
             for each in numbers:
                 self._rows.put(self._digest(each).encode(), msgspec.msgpack.encode(newest))

@@ -4,6 +4,7 @@
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from copy import copy
 from functools import cached_property
 from typing import NamedTuple
 
@@ -20,7 +21,7 @@ from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import LEAVE_OUT_OF_STUDY, REFUSALS
 from caretrace.protocol.study import EXPORT_ACTION, EXPORT_DETAIL, CohortPulled
-from caretrace.protocol.treatment import GROUNDS
+from caretrace.protocol.treatment import BY_TREATMENT, GROUNDS
 from node.contracts.access import (
     STUDY_PURPOSE,
     about_record,
@@ -430,6 +431,13 @@ class Treatment:
             and "read" in (entry.provision.actions or ("read",))
         ]
         self._purposes = {purpose for grant in self._grants for purpose in grant.purposes}
+
+    def by_consent(self, *, with_emergencies: bool) -> "Treatment":
+        """Return what is left without a declared treatment, and perhaps without emergencies."""
+        rest = copy(self)
+        rest._consents = [each for each in self._consents if each[0] != BY_TREATMENT]
+        rest._emergencies = self._emergencies if with_emergencies else []
+        return rest
 
     def _asked_under(self, entry: ConsentEntry) -> Request:
         return self._asked.of_colleague() if entry.time_ms <= self._asked.asleep_until_ms else self._asked

@@ -113,6 +113,27 @@ def test_an_export_registers_patients_without_a_key_and_later_ones_need_no_patie
     assert standings(network, did) == [("allergy", False), ("condition", True), ("medication", False)]
 
 
+def test_a_duplicate_s_records_go_to_the_survivor_until_an_export_shows_that_the_merge_is_undone(network, tmp_path):
+    did, other = link(network, "4711"), patient("p2", "4800")
+    records = (
+        patient("p1", "4711"),
+        entry("Condition", "c1", "Asthma"),
+        entry("AllergyIntolerance", "a2", "Latex", "p2"),
+    )
+    merged = other | {"link": [{"type": "replaced-by", "other": {"reference": "Patient/p1"}}]}
+
+    network.ask("source", "import", write(tmp_path / "a.ndjson", *records, merged), *NORTH)
+    assert standings(network, did) == [("allergy", False), ("condition", False)]
+
+    network.run("source", "import", write(tmp_path / "b.ndjson", *records, other), *NORTH)
+    assert standings(network, did) == [("allergy", True), ("condition", False)]
+    assert "source pull 4711 --other-person 4800" in network.run("source", "problems", *NORTH).stdout
+
+    separating = ("source", "pull", "4711", *NORTH, "--other-person")
+    assert "only number" in network.run(*separating, "4711").stderr
+    assert network.ask(*separating, "4800")["problems"] == []
+
+
 def test_lines_and_resources_that_cannot_be_used_are_named_and_hold_up_no_other(network, tmp_path):
     did = link(network, "4711")
     letter = entry("DocumentReference", "d1", "Letter", content=[{"attachment": {"url": "Binary/9"}}])

@@ -39,6 +39,7 @@ from node.people.links import LinkNotices
 from node.people.namesakes import Namesakes
 from node.people.other_files import OtherFiles
 from node.people.patient_names import LinkedFiles, PatientNames, PatientNumbers, PatientSearch, SearchNotes
+from node.people.protections import Protections
 from node.people.staff import Staff
 from node.people.unclaimed import Registrar
 from node.records.access import Gatekeeper, Reader
@@ -279,7 +280,7 @@ class MemberNode:
         self.patient_numbers = PatientNumbers(self.data_keys)
         names = PatientNames(self.data_keys, self.patient_numbers)
         notes = SearchNotes(folder / "logins", self.custodian)
-        self.registrar = Registrar(context, self.data_keys, self.patient_numbers, names, is_on=False)
+        self.registrar = Registrar(context, self.data_keys, self.patient_numbers, names, self.protections, is_on=False)
         self.guardian_limits = GuardianLimits(context, self.held, self.data_keys, names, topics_age=14)
         self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
         self.patient_search = PatientSearch(self.context, names, notes, treats, self.registrar)
@@ -291,7 +292,8 @@ class MemberNode:
         self.closures = Closures(self.context, self.data_keys, self.notices.of_misfiled_reads)
         self.link_notices = LinkNotices(self.context, self.data_keys, files)
         self._chain.followers.append(self.link_notices)
-        self.clearance = Clearance(self.context, self.data_keys, self.closures, files)
+        self.protections = Protections(self.data_keys)
+        self.clearance = Clearance(self.context, self.data_keys, self.closures, files, self.protections)
 
     @cached_property
     def mailer(self) -> Mailer:
