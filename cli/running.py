@@ -297,7 +297,7 @@ def peers(session: Session) -> Answer:
     return Answer({"peers": fields.get("peers")}, _peer_table(part_of(fields, "peers", list[_Peer])))
 
 
-_LOSSES = ("records_missing", "files_damaged")
+LOSSES = ("records_missing", "files_damaged")
 
 
 @click.command(cls=Verb, example="caretrace health --node north && echo well")
@@ -320,4 +320,4 @@ def _losses(session: Session) -> list[Json]:
     """Return the duties that name a loss."""
     status = session.node.get("/v1/status", Json)
     duties = part_of(status, "duties", list[Json]) if "duties" in status else []
-    return [each for each in duties if each.get("kind") in _LOSSES]
+    return [each for each in duties if each.get("kind") in LOSSES]

@@ -8,6 +8,7 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
+from caretrace.keys.keyfile import load_key_file, seal_anew
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.stored import rows_in
 
@@ -77,6 +78,45 @@ def test_after_a_lost_disk_all_is_read_again_but_what_was_erased_and_the_node_vo
     network.ask("ledger", "export", "--epochs", "--out", epochs, "--node", "south")
     genesis = str(network.folder / "genesis.json")
     assert network.ask("receipt", "verify", certificate, "--genesis", genesis, "--epochs", epochs)["valid"]
+
+
+def test_one_command_brings_a_home_back_with_its_vote_and_lists_what_is_lost(
+    network: RunningNetwork, tmp_path: Path
+) -> None:
+    home, backups, key = network.place("west").home, str(tmp_path / "backups"), str(tmp_path / "backup.key")
+    (tmp_path / "passphrase").write_text("correct horse")
+    (tmp_path / "wrong").write_text("wrong horse")
+    network.ask("key", "new", "uli", "--no-passphrase")
+    network.ask("patient", "register", "--as", "uli", "--node", "west")
+    network.kill("west")
+    keys = load_key_file(home / "keys" / "node.key")
+    seal_anew(keys, keys.open_secrets(None), b"correct horse")
+    recipient = network.ask("backup", "key", key, "--no-passphrase")["recipient"]
+    network.ask("backup", "create", backups, "--to", recipient, "--home", str(home))
+    seal_anew(load_key_file(keys.path), keys.open_secrets(None), None)
+    network.start("west")
+    until(network.is_level)
+    add = ("record", "add", str(tmp_path / "wrong"), "--patient", "uli", "--category", "note", "--node", "west")
+    lost = network.ask(*add)["record"]
+    network.kill("west")
+    shutil.rmtree(home)
+    cold = str(network.folder / "cold" / "west-organisation.key")
+    command = ("restore", backups, "--key", key, "--home", str(home), "--organisation-key", cold)
+
+    refused = network.run(*command, "--node-passphrase-file", str(tmp_path / "wrong"))
+    answer = network.ask(*command, "--node-passphrase-file", str(tmp_path / "passphrase"), exit_code=6)
+
+    for path in home.glob("keys/*.key"):
+        file = load_key_file(path)
+        seal_anew(file, file.open_secrets(b"correct horse"), None)
+    network.start("west")
+    until(lambda: network.status("west")["ready"])
+    assert "passphrase.wrong" in refused.stderr
+    assert [each["name"] for each in answer["damaged"]] == [lost]
+    assert [each["kind"] for each in network.ask("health", "--node", "west", exit_code=8)["lost"]] == [
+        "records_missing"
+    ]
+    assert network.ask("health", "--ready", "--node", "west")["ready"]
 
 
 def test_after_a_lost_disk_without_a_backup_the_records_come_back_that_another_hospital_holds(
