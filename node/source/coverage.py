@@ -20,6 +20,7 @@ from node.source.rereads import Rereads
 STALE_PERIODS = 2
 """After so many periods of ``refresh_minutes`` without a comparison, searches call a file incomplete."""
 STUDY_POLL_S = 0.1
+_ABANDONED = (Lack("not_copied", ()),)
 
 
 class Coverage:
@@ -50,7 +51,7 @@ class Coverage:
         if question.is_own:
             pulls.occasions.demand(patient, pulls.occasions.kinds, self._just_now_ms() if question.is_export else 0)
         if not (wanted := await pulls.wanted(patient, with_demands=question.is_own)):
-            return await self._unfollowed(patient)
+            return await self._unfollowed(patient, question)
         progress = await self._progress.of(patient)
         if self.rereads.outdated(patient, self._to_reread(wanted, progress, question.fresh), progress):
             self.rereads.start(patient, self._to_reread(wanted, progress, FRESH_KINDS))
@@ -79,11 +80,14 @@ class Coverage:
         pulls = self._pulls
         is_own = question.is_own and await pulls.numbers_of(patient) and not await pulls.obstacle(patient)
         wanted = pulls.occasions.kinds if is_own else await pulls.wanted(patient)
-        return await self._inventories.coverage(patient, wanted) if wanted else await self._unfollowed(patient)
+        return (
+            await self._inventories.coverage(patient, wanted) if wanted else await self._unfollowed(patient, question)
+        )
 
-    async def _unfollowed(self, patient: bytes) -> FileCoverage:
+    async def _unfollowed(self, patient: bytes, question: Question) -> FileCoverage:
         """Answer for a file that is not kept in step."""
-        return FileCoverage(lacks=(Lack("not_copied", ()),) if await self._pulls.is_abandoned(patient) else ())
+        is_read = question.is_own or self._pulls.occasions.of(patient, is_requested=False, with_demands=False)
+        return FileCoverage(lacks=_ABANDONED if is_read and await self._pulls.is_abandoned(patient) else ())
 
     async def copy_for_study(
         self, patients: Sequence[bytes], categories: Collection[str], timeout_s: float
@@ -110,7 +114,10 @@ class Coverage:
         # An older copy is no gap. Else the export of a study that is too large for the time could never be complete.
         wanted, files = dict.fromkeys(kinds, ANY_TIME), await self._progress.load()
         found = {each: self._lacks(each, wanted, files.get(each) or FileProgress()) for each in followed}
-        return self._shown(found, kinds)
+        abandoned = {
+            each: _ABANDONED for each in patients if each not in found and await self._pulls.is_abandoned(each)
+        }
+        return self._shown({**found, **abandoned}, kinds)
 
     def _shown(self, found: Mapping[bytes, Sequence[Lack]], kinds: Collection[str]) -> dict[bytes, list[RecordGap]]:
         gaps = {

@@ -97,10 +97,12 @@ class Pulls:
         return FORGOTTEN if is_forgotten else ""
 
     async def is_abandoned(self, patient: bytes) -> bool:
-        """Tell whether somebody may read a copy that is not kept in step, because its patient was forgotten."""
-        if not self.occasions.of(patient, is_requested=False, with_demands=False):
-            return False
-        return await self.obstacle(patient) == FORGOTTEN and bool((await self._progress.copies(patient)).entries)
+        """Tell whether a copy is no longer kept in step, because its patient was forgotten, or has left this hospital.
+
+        It is False without a copy: then nothing on the ledger shows that this hospital knows the patient.
+        """
+        is_stopped = await self.obstacle(patient) in (FORGOTTEN, NOT_PERMITTED)
+        return is_stopped and bool((await self._progress.copies(patient)).entries)
 
     async def find_labels(self, numbers: Sequence[str]) -> None:
         """Ask the EHR whether it protects a patient. If it does not answer now, the first pull learns that."""

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Provision
 from caretrace.protocol.ids import IdKind
+from caretrace.protocol.people import ChooseMember
 from node.api.app import create_app
 from node.gateway.incomplete import COPY_EXTENSION
 from node.member.custodian import PeerUnreachableError
@@ -23,6 +24,7 @@ from tests.support.fhir_gateways import DID, PIA
 from tests.support.mock_ehr import entry, outcome
 from tests.support.patience import PATIENCE_S
 from tests.support.served import services_of, until
+from tests.support.small_ledger import service
 
 OWN, HIV = Question(is_own=True), entry("Condition", "c1", "HIV disease")
 NO_DIAGNOSES = Provision(effect="deny", categories=("condition",))
@@ -198,6 +200,17 @@ async def test_a_wider_consent_copies_the_rest_and_one_for_a_record_keeps_only_i
     await town.refresh()
 
     assert searched(town) == [ALLERGY, "Condition"]
+
+
+async def test_a_hospital_that_its_patient_has_left_says_that_it_no_longer_copies_her_file(town):
+    await copy(town, PENICILLIN)
+    assert town.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("south")], "south").code == "ok"
+    await town.refresh()
+
+    found, codes = await town.search(ALLERGY)
+    assert (len(found), codes, await lacks(town.south, OWN)) == (1, ["source.not_copied"], [("not_copied", [])])
+    of_study = await town.source.coverage.copy_for_study([PIA.key], ["allergy"], 0)
+    assert [each.cause for each in of_study[PIA.key]] == ["not_copied"]
 
 
 # --- The patient's own look, and studies ------------------------------------------------------------------------------
