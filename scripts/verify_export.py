@@ -139,6 +139,7 @@ def verify(folder: Path, genesis: Path | None = None, epochs: Path | None = None
         *trail_lines.newer_in(derived),
         *(check_looks(network, folder, lines, patient) if (folder / "looks.json").exists() else ()),
         *repeats,
+        *(["INCOMPLETE.txt names records that a hospital has not given."] * (folder / "INCOMPLETE.txt").exists()),
     ]
 
 

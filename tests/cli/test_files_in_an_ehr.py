@@ -1,5 +1,7 @@
 """Commands and the library get a file that is only in the EHR, or say what they lack. North is a real node."""
 
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -59,6 +61,8 @@ def test_exports_lists_and_the_library_name_what_the_ehr_has_refused(network, eh
 
     assert (whole["records"], whole["incomplete"], records["incomplete"]) == (1, [gap], [gap])
     assert "north has records (Condition) in its EHR" in (tmp_path / "file" / "INCOMPLETE.txt").read_text()
+    verified = subprocess.check_output([sys.executable, tmp_path / "file" / "verify_export.py"], text=True)
+    assert "INCOMPLETE.txt names records" in verified
     assert "AllergyIntolerance" in records["ehr_copies"][0]["as_of"]
 
     network.ask("consent", "grant", "--patient", "olga", "--to", "south", "--purpose", "TREAT", *NORTH)
