@@ -1,20 +1,45 @@
-"""Commands for files that the wrong person may have: freezes, and files of namesakes."""
+"""Commands for files that the wrong person may have: wrong claims, freezes, and files of namesakes."""
+
+from dataclasses import replace
 
 import click
 import msgspec
 
+from caretrace.answers.closures import UndoneClaim
 from caretrace.answers.patient_names import Freezes, OtherFileList
 from caretrace.client.errors import usage_error
 from caretrace.client.lookup import find_did
 from caretrace.client.session import Session
 from cli.command import Answer, Verb
-from cli.layout import printable, table
+from cli.layout import facts, printable, table
 from cli.options import reading, user_name
+from cli.patient_names import move
 from cli.unclaimed import find_file
 
 _FILES = "/v1/patient-files"
 _patient = click.argument("patient", metavar="NUMBER|DID")
 _reason = click.option("--reason", required=True, help="Why. The hospital's node keeps it.")
+
+
+@click.command("undo-claim", cls=Verb, example="caretrace patient undo-claim 4712 --reason 'false card' --node north")
+@click.argument("number", metavar="[SYSTEM|]NUMBER")
+@_reason
+@click.option("--to", "who", metavar="PATIENT", help="The right patient, if they have a key.  [a new file without one]")
+@reading
+def undo_claim(session: Session, number: str, reason: str, who: str | None) -> Answer:
+    """Take a file away from the wrong person who has claimed it: freeze it, and move its number and its records.
+
+    The right patient's list then shows who has read them. Consents, exclusions and guardians stay with the frozen file.
+    So do the records of other hospitals, until these move them too. If the command is interrupted, run it again.
+    """
+    about = {"reason": reason, "by": user_name()}
+    wish = about | {"number": number, "patient": find_did(session, who) if who else ""}
+    undone = session.node.post(f"{_FILES}/wrong-claims", wish, UndoneClaim)
+    moving = about | {"numbers": [undone.number], "patient": undone.patient}
+    # If the file has another number too, its undecided records may be the wrong person's own.
+    moved = move(session, moving | {"all": not move(session, moving, dry_run=True).fields["kept_numbers"]})
+    text = f"{facts([('frozen', undone.frozen), ('new file', undone.patient)])}\n\n{moved.text}"
+    return replace(moved, fields=moved.fields | {"frozen": undone.frozen}, text=text)
 
 
 @click.command("freeze", cls=Verb, example="caretrace patient freeze 4712 --reason 'claim in doubt' --node north")

@@ -76,7 +76,7 @@ _SECTIONS = {
     "Keys and hospitals": ("recover", "link", "links", "unlink", "choose-hospital"),
     "Rights over the data": ("export", "close", "forget"),
     "Patients without a key": ("claim", "confirm-claim", "checks", "object", "objections"),
-    "Files of the wrong person": ("freeze", "unfreeze", "freezes", "other-files"),
+    "Files of the wrong person": ("undo-claim", "freeze", "unfreeze", "freezes", "other-files"),
 }
 
 
@@ -100,6 +100,7 @@ _SECTIONS = {
         "recover": "cli.key:recover",
         "searches": "cli.patient_names:searches",
         "show-number": "cli.patient_names:show_number",
+        "undo-claim": "cli.closures:undo_claim",
         "unfreeze": "cli.closures:unfreeze",
     },
     sections=_SECTIONS,
@@ -521,9 +522,10 @@ _linking_patient = click.option("--as", "who", metavar="NAME", required=True, he
 def link(session: Session, who: str, other: str) -> Answer:
     """Tell your hospital and your delegates that other keys are yours too, so that they find your whole file.
 
-    Both keys sign. Nobody else learns that both keys are yours: the ledger only shows that you sent somebody sealed
-    data. To tell the other hospital, create a link there too. Wait some time in between, or the times show that both
-    DIDs are yours.
+    Both keys sign. The exclusions of each file then apply to the other, and the hospitals that hold its records learn
+    of the link for that. Without an exclusion, nobody else learns of it: the ledger only shows that you sent sealed
+    data. To tell the other hospital yourself, create a link there too. Wait some time in between, or the times show
+    that both DIDs are yours.
     """
     from caretrace.keys.encryption import Same, make_link
 

@@ -7,6 +7,7 @@ import msgspec
 from fastapi import Request
 from msgspec.structs import replace
 
+from caretrace.answers.closures import UndoneClaim
 from caretrace.answers.patient_names import Freeze, Freezes, OtherFile, OtherFileList
 from caretrace.keys.did import encode_did
 from node.api.patient_names import cause_of, known_patient
@@ -14,7 +15,11 @@ from node.api.replies import PatientDid, ProblemError, ShortText, read_body
 from node.api.routes import JSON, Reveals, route
 from node.api.services import Services
 from node.contracts.entries import PEOPLE, present_name
+from node.contracts.people import CLAIMS
+from node.contracts.signers import is_unclaimed
+from node.fhir.people import one_line
 from node.member.threads import in_thread
+from node.people.unclaimed import RegistrationError
 from node.records.closures import StoredClosure
 from node.views.rendering import show_time_ms
 
@@ -32,8 +37,17 @@ class FreezeChange(msgspec.Struct, forbid_unknown_fields=True):
     by: ShortText = ""
 
 
+class WrongClaim(msgspec.Struct, forbid_unknown_fields=True):
+    """The number of a file that the wrong person has claimed, and the right ``patient`` if they have a key."""
+
+    number: ShortText
+    reason: Reason
+    patient: ShortText = ""
+    by: ShortText = ""
+
+
 class Separation(msgspec.Struct, forbid_unknown_fields=True):
-    """The file ``other`` fitted the same search as that of the ``patient``, and is another person's."""
+    """The file ``other`` is not the ``patient``'s, although the node has taken it for theirs."""
 
     patient: ShortText
     other: ShortText
@@ -81,9 +95,42 @@ class FileClosures:
             ]
         )
 
+    @route("POST /v1/patient-files/wrong-claims", reveals=Reveals.IDENTITY, body=JSON.of(WrongClaim))
+    async def undo_claim(self, request: Request) -> UndoneClaim:
+        """Freeze a file that the wrong person has claimed. Without a ``patient``, register a new one without a key.
+
+        Then give it the number and the records with ``POST /v1/patient-numbers/moves``. Both can be repeated.
+        """
+        services, wish = self._services, await read_body(request, WrongClaim)
+        right = known_patient(services, wish.patient) if wish.patient else None
+        number = await in_thread(services.patient_search.names.whole_number, one_line(wish.number))
+        wrong, moved_to = await in_thread(self._wrongly_claimed, number, right)
+        await self._closures.freeze(wrong, cause_of(services, request, wish.by, wish.reason))
+        try:
+            right = moved_to or right or await services.registrar.register_in_place_of(wrong)
+        except RegistrationError as error:
+            detail, hint = f"the file is frozen, but {error}", "run it again, or name the right patient with --to"
+            raise ProblemError(503 if error.is_passing else 409, error.code, detail, hint=hint) from None
+        return UndoneClaim(number=number, frozen=encode_did(wrong), patient=encode_did(right))
+
+    def _wrongly_claimed(self, number: str, right: bytes | None) -> tuple[bytes, bytes | None]:
+        """Return the claimed file of a number, and where the number is now if an earlier request has moved it."""
+        state, numbers = self._services.ledger.state, self._services.patient_numbers
+        owner, moves = numbers.owner(number), numbers.moves(number)
+        if owner is None:
+            raise ProblemError(404, "patient.unknown", "this hospital knows no patient by this number", field="number")
+        is_target = owner == right or (right is None and is_unclaimed(state, owner))
+        if is_target and moves and CLAIMS.get(state, moves[-1].source) and self._closures.freezes(moves[-1].source):
+            return moves[-1].source, owner
+        if owner == right or CLAIMS.get(state, owner) is None:
+            detail = "this number's file is the right patient's, or nobody has claimed it"
+            hint = "for a number that was linked to the wrong patient, use caretrace patient move-number"
+            raise ProblemError(409, "claim.none", detail, field="number", hint=hint)
+        return owner, None
+
     @route("GET /v1/patient-files/other-files", reveals=Reveals.REGISTRATION)
     async def other_files(self, patient: PatientDid) -> OtherFileList:
-        """The files that fitted the same emergency's search as this one. Their exclusions apply to it."""
+        """The files that may be the same person's as this one. Their exclusions apply to it."""
         state = self._services.ledger.state
         known = await in_thread(self._files.relations, known_patient(self._services, patient), reads_only=True)
         separated = dict(known.separated)
@@ -105,7 +152,10 @@ class FileClosures:
         did, other = (known_patient(self._services, each) for each in (wish.patient, wish.other))
         known = await in_thread(self._files.relations, did, reads_only=True)
         if other not in known.namesakes:
-            detail, hint = "no search has found these two files together", "list them: caretrace patient other-files"
+            detail, hint = (
+                "this hospital does not take these two files for one person's",
+                "list them: caretrace patient other-files",
+            )
             raise ProblemError(404, "file.not_found", detail, field="other", hint=hint)
         if other in known.possible_files:
             new = other, cause_of(self._services, request, wish.by, wish.reason)

@@ -21,6 +21,7 @@ CHANGING_ROUTES = {
     "POST /v1/patient-files/checks": "identity-check",
     "POST /v1/patient-files/objections": "objection",
     "POST /v1/patient-files/freezes": "freeze-or-unfreeze",
+    "POST /v1/patient-files/wrong-claims": "undo-claim",
     "POST /v1/patient-files/separations": "separation",
     "POST /v1/patient-names/forget": "forget",
     "POST /v1/audit/forget": "forget",

@@ -74,10 +74,11 @@ class LinkNotices(PatientFollower):
                     yield patient
 
     async def keys_due(self) -> set[bytes]:
-        """Return the unfinished files. At the first start of this release, add all with links."""
+        """Return the unfinished files. After a start, add all with links, also those that earlier releases saw."""
         if self._linked is None:
             stored = await in_thread(lambda: {did for did, each in self._files.all() if each.links}, reads_only=True)
             self._linked = stored
+            self.want(*stored)
         is_scanned = await in_thread(self._data_keys.find_known, _SCANNED, reads_only=True)
         if not is_scanned:
             self.want(*await in_thread(self._with_links, reads_only=True))
@@ -89,9 +90,10 @@ class LinkNotices(PatientFollower):
     def _with_links(self) -> list[bytes]:
         return [did for did, _ in all_patients(self._context.ledger) if LINKS.get(self._context.state, did)]
 
-    def on_connected(self, _member: str) -> None:
-        """Tell a member at once when it is back."""
-        self.want(*self.pending)
+    def on_connected(self, member: str) -> None:
+        """Tell a member again when it is back: it may have been restored from an older backup."""
+        self._told = {each for each in self._told if each[0] != member}
+        self.want(*self.pending, *(self._linked or ()))
 
     async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
         """Pass on the links of these files. Return those of which a holder has not got them."""

@@ -43,6 +43,7 @@ EMERGENCY_WAIT_S = 2.5
 """The hospital that searches waits 3 s for the answer."""
 _PERIOD_S = 300
 _PENDING = b"registration of "
+_IN_PLACE_OF = b"file in place of "
 
 
 class RegistrationError(Exception):
@@ -238,6 +239,23 @@ class Registrar:
         if owner is None:
             log.info("registered %s without a key", encode_did(did))
         return PatientFile(did, is_new=owner is None)
+
+    async def register_in_place_of(self, wrong: bytes) -> bytes:
+        """Return a file without a key for the patient whose file somebody else has claimed. It has no number yet.
+
+        Raises the same errors as ``register``.
+        """
+        name, pending = _IN_PLACE_OF + wrong, f"{_IN_PLACE_OF.decode()}{encode_did(wrong)}"
+        if (did := await in_thread(self._data_keys.find_known, name)) is None:
+            if obstacle := self.obstacle():
+                raise obstacle
+            async with self._changing:
+                seed = await in_thread(self._seed_for, [pending])
+            await self._commit(seed, COMMIT_TIMEOUT_S)
+            did = public_key_of(seed)
+            await in_thread(self._data_keys.keep_known, name, did)
+        await in_thread(self._data_keys.forget_known, _PENDING + pending.encode())
+        return did
 
     async def for_emergency(self, matches: Sequence[Match]) -> tuple[list[Match], bool]:
         """Register the patients whom an emergency has found, and tell whether that is finished.

@@ -9,6 +9,7 @@ this order:
 """
 
 import dataclasses
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import cache, partial
 from typing import NamedTuple
@@ -42,7 +43,10 @@ from node.records.closures import Closures, freezes_all
 from node.records.held_records import find_label_key
 from node.records.labels import read_labels, unread_tags
 from node.vault.data_keys import DataKeys
+from node.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.views.access import Treatment
+
+log = logging.getLogger("caretrace.custody")
 
 DENIED = "consent.denied"
 MISFILED = "record.misfiled"
@@ -51,6 +55,7 @@ IN_DOUBT = "record.in_doubt"
 SILENT = frozenset({DENIED, MISFILED})
 """The refusals that an answer need not mention. After any other, it is incomplete."""
 _COPYING = ("share", "read")
+_DAMAGE = (RowDamagedError, DataKeyDamagedError)
 
 _IsExcluded = Callable[[RecordEntry, RecordFacts], bool]
 """Tells whether an exclusion would apply to a record with these facts, if it were in the file that its entry names."""
@@ -197,6 +202,9 @@ class _FileFacts(NamedTuple):
     other_files: PersonsFiles
 
 
+_OPEN_FILE = _FileFacts((), False, "open", PersonsFiles())
+
+
 class Clearance:
     """Gathers what this member knows for the decision.
 
@@ -231,8 +239,10 @@ class Clearance:
 
     def is_restricted(self, patient: bytes) -> bool:
         """Tell whether a file's records may be refused for a reason that an answer must mention. This blocks."""
-        facts = self._of_file(patient)
-        return bool(facts.frozen_by or facts.is_objected or facts.protection != "open" or any(facts.other_files))
+        try:
+            return self._of_file(patient) != _OPEN_FILE
+        except _DAMAGE:
+            return True
 
     def _of_file(self, patient: bytes) -> _FileFacts:
         state = self._context.state
@@ -250,13 +260,18 @@ class Clearance:
         state = self._context.state
         entry = RECORDS.get(state, record)
         assert entry is not None, "the caller has found the record"
-        file = of_file(entry.patient)
+        try:
+            file = of_file(entry.patient)
+            closed = self._why_closed(record, entry, file)
+        except _DAMAGE as error:
+            log.error("record %s stays closed, because its restrictions cannot be read: %s", record.hex(), error)
+            file, closed = _OPEN_FILE, "record.damaged"
         known = known or replace(load_known(state, record, entry), marks=marks_in(entry.tags))
         return RecordClearance(
             record=record,
             entry=entry,
             known=known,
-            closed=self._why_closed(record, entry, file),
+            closed=closed,
             protection=file.protection,
             other_files=file.other_files,
             is_sensitive=any(file.other_files) and self._is_sensitive(entry.patient, record, known.together),

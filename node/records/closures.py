@@ -25,6 +25,7 @@ from node.member.peer_service import PeerService
 from node.member.threads import in_thread
 from node.people.patient_names import Cause
 from node.vault.data_keys import DataKeys
+from node.vault.errors import DataKeyDamagedError, RowDamagedError
 
 log = logging.getLogger("caretrace.custody")
 
@@ -127,7 +128,11 @@ class Closures(Follower[str]):
     def _keep(self, new: StoredClosure) -> None:
         """Store a closure, unless its member has said something newer."""
         closure, state = new.signed.closure, self._context.state
-        known = self._load(closure.subject)
+        try:
+            known = self._load(closure.subject)
+        except (RowDamagedError, DataKeyDamagedError) as error:
+            log.warning("a damaged row of closures is replaced by what another member keeps: %s", error)
+            known = []
         same = [each for each in known if are_one(each.signed.closure.member, closure.member, state)]
         if all(each.signed.closure.time_ms < closure.time_ms for each in same):
             self._store(closure.subject, [*(each for each in known if each not in same), new])

@@ -75,9 +75,32 @@ def test_after_move_number_no_version_opens_in_the_wrong_file_and_the_right_pati
     assert (record in versions, [desk.read(each, "wrong") for each in versions]) == (True, ["record.misfiled"] * 2)
     desk(move)
     looks = desk.network.run("audit", "patient", "anna", "--looks", "--node", "north").stdout
-    assert looks.count("while it was in another file") == 1
+    assert looks.count("read a record of yours while it was in another file") == 1
     assert desk.read(moved["to"], "anna") == "ok"
     assert desk(f"patient export --as anna --out {desk.network.folder}/anna")["trail_complete"]
+
+
+def test_undo_claim_gives_the_records_a_new_file_that_the_right_patient_can_claim(desk: Desk) -> None:
+    record = desk.wrongly_claimed(5, "impostor")
+    desk("consent exclude --patient impostor --emergency")
+
+    undone, again = (desk("patient undo-claim 5 --reason false-card") for _ in range(2))
+
+    assert (again["patient"], again["frozen"], again["moved"]) == (undone["patient"], undone["frozen"], [])
+    assert desk.read(record, "impostor") == "record.misfiled"
+    assert desk("patient other-files 5")["files"] == [], "the impostor's exclusion does not follow"
+    desk.network.ask("key", "new", "owner", "--no-passphrase")
+    assert desk("patient claim 5 --as owner --seen photo-id --checked-by Dan --yes")["did"] == undone["patient"]
+    assert desk.read(undone["moved"][0]["to"], "owner") == "ok"
+    assert "a user of that file" in desk.network.run("audit", "patient", "owner", "--looks", "--node", "north").stdout
+    assert desk("patient undo-claim 77 --reason typo", exit_code=1)["error"]["code"] == "patient.unknown"
+
+
+def test_undo_claim_refuses_a_file_that_nobody_has_claimed(desk: Desk) -> None:
+    desk(f"patient name {SYSTEM}|6 --given Ida --family Roth --born 1.1.1990")
+    desk("patient register --without-key 6")
+
+    assert desk("patient undo-claim 6 --reason typo", exit_code=1)["error"]["code"] == "claim.none"
 
 
 def test_the_exclusion_of_a_record_follows_it_into_a_file_that_may_be_the_same_persons(desk: Desk) -> None:

@@ -14,6 +14,7 @@ from node.records.access import KeyRequest
 from node.records.closures import CLOSURES_SERVICE, ClosureExchange
 from node.records.copies import CopyError
 from node.records.deposits import About
+from node.vault.store import SecretRows
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.small_ledger import Actor, service
@@ -113,6 +114,17 @@ async def test_a_home_without_its_closures_gets_them_back_from_another_member(to
     await restored.step()
 
     assert (len(restored.freezes(PIA.key)), restored.is_misfiled(record)) == (1, True)
+
+
+async def test_a_damaged_freeze_keeps_the_file_closed_until_another_member_returns_it(town: Town) -> None:
+    record = await town.add("north")
+    await town.north.closures.freeze(PIA.key, WHY)
+    await town.north.closures.step()
+    SecretRows(town.north.store, "closure").put(PIA.key, b"not sealed")
+
+    assert await town.read(record, "north") == "record.damaged"
+    await town.start("north").closures.step()
+    assert await town.read(record, "north") == "file.frozen"
 
 
 async def test_no_member_ends_another_ones_freeze_and_an_old_word_does_not_return(town: Town) -> None:

@@ -242,8 +242,24 @@ async def test_after_a_link_each_exclusion_covers_both_files_until_the_link_ends
 
     assert await town.reads(town.hiv) == [IN_DOUBT]
     assert await town.reads(own, patient=VERA.key, at="north") == ["consent.denied"]
+    looks = (await town.ask("north", "GET", "/v1/looks", params={"patient": encode_did(VERA.key)}))["looks"]
+    assert {each["patient"] for each in looks if each["action"] == "read"} == {
+        *map(encode_did, (VERA.key, town.second))
+    }
     town.do("identity.unlink", UnlinkIdentity(link), VERA, "north")
     assert await town.reads(town.hiv) == ["ok"]
+
+
+async def test_a_holder_that_comes_back_without_a_link_is_told_again(town: Town) -> None:
+    await town.keep_private()
+    town.claim()
+    await town.link()
+    town.south.data_keys.rows("otherfiles").erase(VERA.key, town.second)
+
+    town.north.link_notices.on_connected("south")
+    await town.north.link_notices.step()
+
+    assert await town.reads(town.hiv) == [IN_DOUBT]
 
 
 async def test_a_link_that_an_earlier_release_has_seen_is_passed_on_at_the_first_start(town: Town) -> None:
