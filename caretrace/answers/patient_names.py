@@ -80,11 +80,20 @@ class PatientMatch(Struct, kw_only=True):
     sex: Omittable[str] = UNSET
 
 
+class PatientDeath(Struct, kw_only=True):
+    """The hospital ``member`` has recorded that a patient has died. ``day`` may be only a year or a month."""
+
+    patient: Did
+    member: str
+    day: str | None
+
+
 class PatientMatches(Struct, kw_only=True):
-    """The patients that were found, and the hospitals that did not answer."""
+    """The patients that were found, and the hospitals that did not answer. ``deaths`` come with the details."""
 
     patients: list[PatientMatch]
     unanswered: list[str]
+    deaths: Omittable[list[PatientDeath]] = UNSET
 
 
 class ForgottenName(Struct, kw_only=True):

@@ -19,6 +19,7 @@ from caretrace.answers.patient_names import (
     NumberComparison,
     NumberHistory,
     NumberMove,
+    PatientDeath,
     PatientIdentifiers,
     PatientMatch,
     PatientMatches,
@@ -284,7 +285,7 @@ class NameSearch(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class PatientsToName(msgspec.Struct, forbid_unknown_fields=True):
-    """The DIDs of the patients whose names somebody wants. ``details`` asks for sex and hospital number too."""
+    """The DIDs of the patients whose names somebody wants. ``details`` adds sex, hospital number and death."""
 
     patients: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=PATIENTS_MAX)]
     details: bool = False
@@ -453,11 +454,14 @@ class PatientNameRoutes:
         asked: Inquiry | None = request.scope.get("asked")
         own = [each for each in dids if asked is None or asked.is_close(each)]
         found, silent = await self._search.names_of(own, None)
+        deaths = []
         if asked and self._is_own_clinician(asked):
             others, silent = await self._search.names_of([each for each in dids if each not in own], asked.caller.did)
             found += await self._search.with_details(others, asked.caller.did) if wanted.details else others
+            deaths = await self._search.deaths(dids, asked.caller.did) if wanted.details else []
         shown = [replace(_show_match(each), address=None, sex=(wanted.details and each.sex) or UNSET) for each in found]
-        return PatientMatches(patients=shown, unanswered=silent)
+        died = [PatientDeath(patient=encode_did(did), member=member, day=day or None) for did, member, day in deaths]
+        return PatientMatches(patients=shown, unanswered=silent, deaths=died or UNSET)
 
     def _is_own_clinician(self, asked: Inquiry) -> bool:
         who = asked.caller.person

@@ -536,6 +536,13 @@ class PatientNames:
             for number in own:
                 self._keep(number, entry)
 
+    def note_death(self, did: bytes, death: str) -> None:
+        """Store what the EHR says now of a patient's death. Nothing is stored of one whose name is forgotten."""
+        with self._changing:
+            known = self.by_did(did)
+            if known and known.person.name and death != known.person.death and (death or known.person.has_died):
+                self.learn(did, known.numbers, replace(known.person, death=death or "no"))
+
     def state(self, number: str, person: Demographics, *, is_new_link: bool = False) -> None:
         """Store what somebody has typed. It replaces what was known of the patient."""
         with self._changing, self._data_keys.store.together():
@@ -925,6 +932,11 @@ _Details = Annotated[tuple[tuple[Bytes32, Text, Text], ...], msgspec.Meta(max_le
 DETAILS_SERVICE: PeerService[_Request, _Details] = PeerService(
     "custody.details", Form(_Request, 8192), Form(_Details, PATIENTS_MAX * 2048), REQUEST_TIMEOUT_S, lambda _: None
 )
+_Deaths = Annotated[tuple[tuple[Bytes32, Text], ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
+"""The DID of each patient who has died, and the day if it is known."""
+DEATHS_SERVICE: PeerService[_Request, _Deaths] = PeerService(
+    "custody.deaths", Form(_Request, 8192), Form(_Deaths, PATIENTS_MAX * 1024), REQUEST_TIMEOUT_S, lambda _: None
+)
 
 
 def is_clinician(person: object) -> bool:
@@ -1064,17 +1076,37 @@ class PatientSearch:
             if each.did and each.did not in treated and each.did not in lately:
                 await self._note(who, self._context.member, [each], patient=encode_did(each.did))
                 self._remember(who, [each])
+        others, silent = await self._ask(self._requests(who, treated - {each.did for each in found} - lately.keys()))
+        return _once([*found, *lately.values(), *(each for each in others if each.did in treated)]), silent
+
+    def _requests(self, who: bytes, patients: Iterable[bytes]) -> dict[str, _Request]:
+        """Return a request to each other hospital that has registered one of some patients, or keeps records."""
         state, wanted = self._context.state, defaultdict[str, list[bytes]](list)
-        for did in treated - {each.did for each in found} - lately.keys():
+        for did in patients:
             sponsor = PEOPLE.get(state, did)
             names = (*CUSTODIANS.get(state, did), sponsor.member if sponsor else self._context.member)
             for member in {present_name(name, state) for name in names} - {self._context.member}:
                 wanted[member].append(did)
         height = self._context.ledger.head.header.height
-        others, silent = await self._ask(
-            {to: _Request(who, height, "", "", tuple(dids)) for to, dids in wanted.items()}
-        )
-        return _once([*found, *lately.values(), *(each for each in others if each.did in treated)]), silent
+        return {to: _Request(who, height, "", "", tuple(dids)) for to, dids in wanted.items()}
+
+    async def deaths(self, patients: Sequence[bytes], who: bytes) -> list[tuple[bytes, str, str]]:
+        """Return DID, hospital and day for each death that a hospital tells the clinician who treats the patient."""
+        treated = await in_thread(self._treated, who, patients)
+        answers = {self._context.member: await in_thread(self._own_deaths, treated)}
+
+        async def ask(member: str, request: _Request) -> None:
+            answers[member] = await DEATHS_SERVICE.ask(self._context.peers, member, request) or ()
+
+        async with trio.open_nursery() as nursery:
+            for member, request in self._requests(who, treated).items():
+                nursery.start_soon(ask, member, request)
+        told = ((did, member, one_line(day)) for member, answer in answers.items() for did, day in answer)
+        return sorted(each for each in told if each[0] in treated)
+
+    def _own_deaths(self, patients: Iterable[bytes]) -> tuple[tuple[bytes, str], ...]:
+        known = ((did, each.person) for did in patients if (each := self.names.by_did(did)))
+        return tuple((did, person.death.removeprefix("yes")) for did, person in known if person.has_died)
 
     async def with_details(self, matches: Sequence[Match], who: bytes) -> list[Match]:
         """Add sex and number to the matches of other hospitals, as far as these tell them to a clinician."""
@@ -1194,6 +1226,17 @@ class PatientSearch:
         return tuple(
             (each.did, each.sex, "" if is_of_state(each.number) else each.number) for each in found if each.did
         )
+
+    @DEATHS_SERVICE.handler
+    async def on_deaths_request(self, peer: str, request: _Request) -> _Deaths:
+        """Tell which of the patients whom a clinician of the asking member treats have died."""
+        if not await self._is_peers_clinician(peer, request):
+            return None
+        try:
+            return await in_thread(lambda: self._own_deaths(self._treated(request.practitioner, request.patients)))
+        except VaultError as error:
+            log.error("a question of %s about deaths cannot be answered: %s", peer, error)
+            return None
 
     @NAMES_SERVICE.handler
     async def on_request(self, peer: str, request: _Request) -> _Answer:

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Collection, Sequence
 from shlex import quote
 
-from node.fhir.people import Name, Traits, traits_of
+from node.fhir.people import Name, Traits, demographics_of, traits_of
 from node.member.threads import in_thread
 from node.people.patient_names import DESK_SYSTEM, PatientNames, PatientNumbers
 from node.source.intake import NO_FILE, Intake, Target
@@ -60,6 +60,7 @@ class Merges:
             target.copies.number = person.numbers(self._system)[0]
             person, problems = await self._without_other_files(target, person)
             problems += [self._stranger(target, group) for group in strangers]
+            await in_thread(self._names.note_death, patient, demographics_of(person.resources).death)
             return person, problems + self._unchecked(target)
 
     async def require_own(self, target: Target) -> list[Problem]:
@@ -73,6 +74,8 @@ class Merges:
         await self._require_no_other_file(target, target.person)
         if differences := await self._differences(target.patient, target.person, Traits()):
             raise _unconfirmed(differences)
+        if death := demographics_of(target.person.resources).death:
+            await in_thread(self._names.note_death, target.patient, death)
         return self._unchecked(target)
 
     async def separate(self, patient: bytes, numbers: Collection[str], *, is_checked: bool = False) -> bool:

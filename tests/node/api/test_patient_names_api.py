@@ -278,6 +278,24 @@ async def test_another_hospital_tells_a_name_only_to_who_treats_the_patient(hosp
     assert sorted(each.patient for each in hospitals.notes("north")) == sorted([did(OTTO), did(TWIN)])
 
 
+async def test_a_death_is_told_only_to_who_treats_the_patient_until_a_file_takes_it_back(hospitals: Hospitals) -> None:
+    async def deaths_after(**said: Any) -> list[Any]:
+        known = {"name": [{"given": ["Otto"], "family": "Weiß"}], "birthDate": "1951-02-09", **said}
+        query = {"patient": did(OTTO), "number": ["http://north.example/mrn|4712"], "keep": "true"}
+        async with hospitals.desk() as desk:
+            await desk.client.post("/v1/patient-numbers", params=query, json={"people": [known]})
+        answer = await hospitals.ask(BEN, "/show", "south", patients=[did(OTTO)], details=True)
+        return [(each["member"], each["day"]) for each in answer.get("deaths", [])]
+
+    assert await deaths_after(deceasedBoolean=True) == []
+    hospitals.chain.grant(OTTO, provision(practitioners=(BEN.key,), purposes=("TREAT",)))
+
+    assert await deaths_after() == [("north", None)]
+    assert await deaths_after(deceasedDateTime="2024-05-06T03:00:00Z") == [("north", "2024-05-06")]
+    assert await deaths_after(deceasedBoolean=True) == [("north", "2024-05-06")]
+    assert await deaths_after(deceasedBoolean=False) == []
+
+
 async def test_another_hospital_tells_sex_and_its_own_number_only_to_who_treats_the_patient(
     hospitals: Hospitals,
 ) -> None:
@@ -343,16 +361,20 @@ async def test_a_summary_takes_the_newest_results_of_a_year_also_if_they_were_ad
     assert [made[each["record"]] for each in summary.json()["records"]] == [9, 8, 7, 5]
 
 
+def stay(status: str, **period: str) -> dict[str, Any]:
+    return {"resourceType": "Encounter", "status": status, "class": {"code": "IMP"}, "period": period}
+
+
 def result(code: str, category: str = "laboratory") -> dict[str, Any]:
     coded = {"code": {"coding": [{"code": code}]}, "category": [{"coding": [{"code": category}]}]}
     return {"resourceType": "Observation", "status": "final", **coded}
 
 
 @pytest.mark.parametrize(("reader", "at"), [(ANA, "north"), (BEN, "south")])
-async def test_a_summary_has_old_alerts_and_the_blood_group_but_no_bills_or_questionnaires(
+async def test_a_summary_has_old_alerts_a_stay_and_the_blood_group_but_no_bills_or_questionnaires(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reader: Actor, at: str
 ) -> None:
-    for category in ("laboratory", "document"):
+    for category in ("laboratory", "document", "note"):
         monkeypatch.setitem(SUMMARY_COUNTS, category, 2)
     (tmp_path / "2").mkdir()
     hospitals, made = Hospitals(tmp_path / "2", version=2), {}
@@ -365,6 +387,8 @@ async def test_a_summary_has_old_alerts_and_the_blood_group_but_no_bills_or_ques
         "mood": ("note", 2024, result("1234-5", "survey")),
         "pregnancy": ("note", 2024, result("82810-3", "survey")),
         "alert": ("document", 2012, {"resourceType": "Flag", "status": "active", "code": {"text": "MRSA"}}),
+        "visit": ("note", 2020, stay("finished", start="2020", end="2020")),
+        "stay": ("note", 2013, stay("in-progress", start="2013")),
         "old plan": ("document", 2020, {"resourceType": "CarePlan"}),
         "plan": ("document", 2023, {"resourceType": "CarePlan"}),
         "bill": ("document", 2024, {"resourceType": "Claim"}),
@@ -379,7 +403,7 @@ async def test_a_summary_has_old_alerts_and_the_blood_group_but_no_bills_or_ques
     hospitals.chain.close()
 
     opened = {made[each["record"]] for each in summary["records"]}
-    assert opened == {"blood group", "potassium", "pregnancy", "alert", "plan"}
+    assert opened == {"blood group", "potassium", "pregnancy", "alert", "stay", "plan"}
     assert [each["paperwork"] for each in summary["kinds"]] == [1, 1, 1]
 
 
