@@ -80,8 +80,11 @@ def key(file: Path, show: bool, passphrases: Passphrases, no_passphrase: bool) -
 )
 @click.option("--keep", "oldest_s", type=AGO, default="28d", show_default=True, help="Remove older backups.")
 @click.option("--make-room", is_flag=True, help="If the disk is full, remove the oldest backups, but never the newest.")
+@click.option("--thin", is_flag=True, help="Keep only one backup an hour after an hour, and one a day after a day.")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
-def create(folder: Path, recipients: tuple[str, ...], oldest_s: int, make_room: bool, home: Path | None) -> Answer:
+def create(
+    folder: Path, recipients: tuple[str, ...], oldest_s: int, make_room: bool, thin: bool, home: Path | None
+) -> Answer:
     """Back up a running or stopped node.
 
     The command adds new ciphertext to FOLDER/vault, and sealed keys and settings to FOLDER/datakeys and FOLDER/sets.
@@ -95,11 +98,11 @@ def create(folder: Path, recipients: tuple[str, ...], oldest_s: int, make_room: 
     config = load_config(place, os.environ)
     now = datetime.now(UTC)
     try:
-        made = _create(place, config, folder, recipients, now, oldest_s, make_room=make_room)
+        made = _create(place, config, folder, recipients, now, oldest_s, make_room=make_room, thin=thin)
     except Exception as error:
         _note_attempt(place, None, getattr(error, "code", "system.error"))
         raise
-    note = _note_attempt(place, int(now.timestamp() * 1000), "record.damaged" if made.damaged else "")
+    note = _note_attempt(place, int(now.timestamp() * 1000), "record.damaged" if made.damaged else "", made.slot)
     fields = {
         "backup": made.name,
         "folder": str(folder),
@@ -113,11 +116,11 @@ def create(folder: Path, recipients: tuple[str, ...], oldest_s: int, make_room: 
     return replace(_answer_with_damage(fields, made.damaged, words if made.damaged else None), note=note)
 
 
-def _note_attempt(home: Home, made_ms: int | None, failure: str) -> str:
+def _note_attempt(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> str:
     """Tell the node how a backup ended; returns a warning if that fails."""
     try:
         with as_owner(home.path):
-            write_note(home, made_ms, failure)
+            write_note(home, made_ms, failure, slot)
     except OSError as error:
         return f"The node's status will not show this backup, because {home.path} takes no writes: {error.strerror}."
     return ""
@@ -132,6 +135,7 @@ def _create(
     oldest_s: int,
     *,
     make_room: bool,
+    thin: bool,
 ) -> CreatedBackup:
     _check_no_home(folder, place, config)
     genesis = load_genesis(place)
@@ -142,7 +146,9 @@ def _create(
     with Progress("looked at", "ciphertexts") as progress, as_owner_of_backups(place.path, folder):
         told, backups = progress.tell, Backups(folder)
         try:
-            return create_set(place, config, genesis.chain_id, backups, known, now, oldest, told, makes_room=make_room)
+            return create_set(
+                place, config, genesis.chain_id, backups, known, now, oldest, told, makes_room=make_room, thins=thin
+            )
         except BackupError as error:
             if error.code == "backup.disk_full" and len(backups.names()) < 2:
                 # --make-room never removes the newest backup.

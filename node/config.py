@@ -239,6 +239,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     open their ledger. ``gateway`` lets hospital software act for people who are logged in at the hospital.
     ``log_sources`` are the systems that report to the hospital's own access log. The node deletes a month of that log
     after ``log_years``.
+    With ``backup_folder``, the node makes a backup every ``backup_minutes``, sealed to the public keys ``backup_to``.
     ``patient_number_system`` is the FHIR system of the patients' numbers that people type. Beside a number of this
     system, others do not identify a patient. If ``patient_identifier_systems`` names systems, only these and that one
     ever do. ``register_without_key`` lets the node register patients who have no key.
@@ -289,6 +290,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     log_names_reason: Annotated[str, msgspec.Meta(max_length=500)] = ""
     log_years: Annotated[int, msgspec.Meta(ge=3, le=200)] = 6
     log_sources: Annotated[dict[_SourceName, LogSource], msgspec.Meta(max_length=64)] = {}
+    backup_folder: str = ""
+    backup_to: tuple[Annotated[str, msgspec.Meta(pattern=r"\Aage1[0-9a-z]{58}\Z")], ...] = ()
+    backup_minutes: Annotated[int, msgspec.Meta(ge=1, le=1440)] = 5
+    backup_days: Annotated[int, msgspec.Meta(ge=1, le=365)] = 28
     draft_protocol: bool = False
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: Literal["text", "json"] = "text"
@@ -475,6 +480,7 @@ _TABLES_DEEP = 2
 _FORMS = {
     "name": "a short name of small letters, digits and hyphens, such as north",
     "http_url": "an address in small letters without a path or a final slash, such as https://caretrace.north.example",
+    "backup_to": "the public keys that caretrace backup key has shown; they begin with age1",
     "gln": "the 13 digits of the GLN",
     "patient_number_system": "one system without spaces or |, such as urn:oid:2.999.1",
     "patient_identifier_systems": "each system without spaces or |, such as urn:oid:2.999.1",
@@ -534,6 +540,8 @@ def parse_config(data: bytes, environment: Mapping[str, str], source: str = "con
     _check_proxy(config, source)
     _check_gateway(config.gateway, source)
     _check_login_request(config.gateway, source)
+    if config.backup_folder and not config.backup_to:
+        raise ConfigError("config.invalid", f"{source}: backup_to: write {_FORMS['backup_to']}", "backup_to")
     _check_mail(config.mail, source)
     _check_source(config, source)
     _check_log_sources(config.log_sources, source)
@@ -551,7 +559,7 @@ def _check_places(table: Mapping[str, Any], source: str, path: tuple[str, ...] =
             raise ConfigError("config.invalid", f"{source}: {detail}", key)
 
 
-_LISTS = ("listen", "advertise", "http_proxies", "watch_certificates", "patient_identifier_systems")
+_LISTS = ("listen", "advertise", "http_proxies", "watch_certificates", "patient_identifier_systems", "backup_to")
 
 
 def _overrides(environment: Mapping[str, str]) -> dict[str, Any]:

@@ -42,6 +42,7 @@ tests:
       - {series: 'caretrace_records_refused{instance="north"}', values: "0x5 1x70 0x10"}
       - {series: 'caretrace_files_damaged{instance="north"}', values: "0x5 1x70 0x10"}
       - {series: 'caretrace_closed_in_doubt{instance="north"}', values: "0x5 1x70 0x10"}
+      - {series: 'caretrace_records_not_backed_up{instance="north"}', values: "3x90"}
       - {series: 'caretrace_records_missing{instance="north"}', values: "0x5 1x70 0x10"}
       - {series: 'caretrace_older_programs{instance="north"}', values: "0x5 1x70 0x10"}
       - {series: 'caretrace_storage_usable{instance="north"}', values: "1x5 0x70 1x10"}
@@ -118,6 +119,15 @@ tests:
               summary: "north closes more records of a patient than the patient meant."
               action: "caretrace status names the patient, and says what to do."
       - {eval_time: 80m, alertname: CareTraceClosedInDoubt, exp_alerts: []}
+      - {eval_time: 4m, alertname: CareTraceRecordsExistOnce, exp_alerts: []}
+      - eval_time: 7m
+        alertname: CareTraceRecordsExistOnce
+        exp_alerts:
+          - exp_labels: {severity: ticket, instance: north}
+            exp_annotations:
+              summary: "north has records that exist only once, and its backup is late."
+              action: "caretrace status says why. Check the disk of the backups."
+      - {eval_time: 80m, alertname: CareTraceRecordsExistOnce, exp_alerts: []}
       - {eval_time: 4m, alertname: CareTraceRecordsRefused, exp_alerts: []}
       - eval_time: 7m
         alertname: CareTraceRecordsRefused

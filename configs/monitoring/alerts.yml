@@ -122,6 +122,12 @@ groups:
         annotations:
           summary: "The last backup of {{ $labels.instance }} is too old, or there is none."
           action: "Run caretrace backup create, and check its nightly job."
+      - alert: CareTraceRecordsExistOnce
+        expr: caretrace_records_not_backed_up > 0 and caretrace_backup_due == 1
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has records that exist only once, and its backup is late."
+          action: "caretrace status says why. Check the disk of the backups."
       - alert: CareTraceBackupFailed
         expr: caretrace_backup_failed == 1
         labels: {severity: ticket}

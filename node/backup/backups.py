@@ -7,11 +7,12 @@ import errno
 import os
 import re
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import closing, nullcontext
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import partial
+from itertools import groupby
 from pathlib import Path
 from secrets import token_hex
 from tempfile import TemporaryDirectory
@@ -81,6 +82,7 @@ class CreatedBackup(NamedTuple):
         blobs, copied: how many ciphertexts belong to it, and how many of them are new.
         damaged: lost or damaged ciphertext and files of this home, with the reason; the backup does not have them.
         expired: old sets that were removed.
+        slot: the last row of the store that it has.
     """
 
     name: str
@@ -89,6 +91,7 @@ class CreatedBackup(NamedTuple):
     copied: int
     damaged: dict[str, str]
     expired: tuple[str, ...]
+    slot: int
 
 
 def create(
@@ -102,10 +105,12 @@ def create(
     progress: Progress,
     *,
     makes_room: bool = False,
+    thins: bool = False,
 ) -> CreatedBackup:
     """Create a set for the time ``now``, and remove sets that are older than ``oldest``.
 
     With ``makes_room``, the oldest sets are removed one by one while the disk is full, but never the newest.
+    With ``thins``, those that ``thinned_out`` names are removed too.
 
     Raises:
         BackupError: the folder has backups of another home, or is in use; or a database of the home cannot be copied.
@@ -132,7 +137,8 @@ def create(
                 if isinstance(error, OSError) and error.errno not in _DISK_FULL:
                     raise
                 gone += _remove_oldest(backups, may=makes_room)
-        expired = gone + _expire(backups, oldest.strftime(TIME_FORMAT), name)
+        surplus = thinned_out(backups.names(), now) if thins else ()
+        expired = gone + _expire(backups, oldest.strftime(TIME_FORMAT), name, surplus)
     return made._replace(expired=expired)
 
 
@@ -173,7 +179,8 @@ def _write_set(
     months.save(name)
     backups.save_lacks(name, lacks)
     backups.save(name, content)
-    return CreatedBackup(name, size_bytes, content.ciphertexts, copied, damaged, ())
+    slot = max((each.last for each in stored.copy.segments), default=0) if stored else 0
+    return CreatedBackup(name, size_bytes, content.ciphertexts, copied, damaged, (), slot)
 
 
 def _check_mounted(home: Home, config: Config) -> None:
@@ -282,9 +289,16 @@ def _dispensable(backups: Backups, newest: str) -> list[str]:
     return [name for name in backups.names() if name not in needed]
 
 
-def _expire(backups: Backups, oldest: str, newest: str) -> tuple[str, ...]:
-    """Remove sets that are older than ``oldest``, and the ciphertext and months that no remaining set needs."""
-    expired = tuple(name for name in _dispensable(backups, newest) if name < oldest)
+def thinned_out(names: Sequence[str], now: datetime) -> set[str]:
+    """Return the sets that may go: after an hour all but the first of each hour, and after a day of each day."""
+    hour_ago, day_ago = ((now - timedelta(hours=hours)).strftime(TIME_FORMAT) for hours in (1, 24))
+    periods = groupby(names, lambda name: name[: 8 if name < day_ago else 11 if name < hour_ago else None])
+    return {name for _, sets in periods for name in [*sets][1:]}
+
+
+def _expire(backups: Backups, oldest: str, newest: str, surplus: Container[str] = ()) -> tuple[str, ...]:
+    """Remove ``surplus`` sets and those older than ``oldest``, and the files that no remaining set needs."""
+    expired = tuple(name for name in _dispensable(backups, newest) if name < oldest or name in surplus)
     for name in expired:
         backups.remove(name)
     kept = {blob for name in backups.names() for blob in backups.load(name).blobs}

@@ -276,10 +276,14 @@ def move_restored_log(keys: Path, folder: Path) -> None:
 
 
 class BackupNote(msgspec.Struct, frozen=True):
-    """When the last backup began, and the error code of the last attempt; empty if that succeeded."""
+    """When the last backup began, and the error code of the last attempt; empty if that succeeded.
+
+    ``slot`` is the last row of the store that the backup has.
+    """
 
     made_ms: int | None = None
     failure: str = ""
+    slot: int = 0
 
 
 def read_note(home: Home) -> BackupNote:
@@ -290,13 +294,13 @@ def read_note(home: Home) -> BackupNote:
         return BackupNote()
 
 
-def write_note(home: Home, made_ms: int | None, failure: str) -> None:
+def write_note(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> None:
     """Note an attempt. ``made_ms`` is None if it made no backup.
 
     Raises:
         OSError: the home takes no writes.
     """
-    note = BackupNote(made_ms or read_note(home).made_ms, failure)
+    note = BackupNote(made_ms, failure, slot) if made_ms else msgspec.structs.replace(read_note(home), failure=failure)
     write_private(_note_file(home), msgspec.json.encode(note), replace=True)
 
 

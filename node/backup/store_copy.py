@@ -9,6 +9,7 @@ import sqlite3
 from collections.abc import Iterable, Sequence
 from contextlib import closing, suppress
 from hashlib import sha256
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -43,6 +44,8 @@ from storage.files import make_folder
 
 PIECE_BYTES = 256 << 10
 SEGMENT_BYTES = 32 << 20
+SMALL_SEGMENTS_MAX = 64
+"""Each backup adds a segment. So many small ones in a row are copied again, as one."""
 _KNOWN_SETS_MAX = 1000
 
 
@@ -103,6 +106,9 @@ class _Rows:
             if not _is_there(self._folder, segment):
                 break
             self.segments.append(segment)
+        small = [*takewhile(lambda each: each.size_bytes < SEGMENT_BYTES // 2, reversed(self.segments))]
+        if len(small) >= SMALL_SEGMENTS_MAX:
+            del self.segments[-len(small) :]
         self._last_before = self.last
 
     @property

@@ -170,6 +170,15 @@ class Store:
                 raise DatabaseDamagedError("the index of the store differs from its rows")
             return [(tag, slot, files.keys.key(slot), sealed) for tag, slot, sealed, _ in some]
 
+    def count_after(self, kind: str, slot: int) -> tuple[int, int]:
+        """Return the number of rows of a kind that were written after a slot, and the last slot."""
+        # All rows are counted faster in the index, and a few new ones in the table.
+        query = f"""SELECT count(*), (SELECT max(slot) FROM items) FROM items {"NOT INDEXED" if slot else ""}
+            WHERE tag > ? AND tag < ? AND {"" if slot else "+"}slot > ?"""  # noqa: S608
+        with store_errors(), self._for_reading() as files:
+            count, last = files.reader.execute(query, (*tags_of(kind), slot)).fetchone() if files else (0, None)
+        return count, max(last or 0, slot)
+
     def note(self, name: str) -> int | None:
         """Return a number that belongs to this database alone: a restored or repaired one does not have it."""
 
