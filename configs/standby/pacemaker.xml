@@ -14,7 +14,7 @@
 
     <primitive id="image" class="ocf" provider="ceph" type="rbd">
       <instance_attributes id="image-settings">
-        <nvpair id="image-pool" name="pool" value="caretrace"/>
+        <nvpair id="image-pool" name="pool" value="hospital"/>
         <nvpair id="image-name" name="name" value="north"/>
       </instance_attributes>
       <operations>
@@ -24,7 +24,7 @@
 
     <primitive id="disk" class="ocf" provider="heartbeat" type="Filesystem">
       <instance_attributes id="disk-settings">
-        <nvpair id="disk-device" name="device" value="/dev/rbd/caretrace/north"/>
+        <nvpair id="disk-device" name="device" value="/dev/rbd/hospital/north"/>
         <nvpair id="disk-directory" name="directory" value="/srv/caretrace"/>
         <nvpair id="disk-type" name="fstype" value="ext4"/>
         <nvpair id="disk-options" name="options" value="errors=remount-ro"/>

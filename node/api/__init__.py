@@ -8,6 +8,5 @@
   caller, and ``rights`` has the rules for what people, programs and staff may see.
 * ``office_looks`` notes which patients an office has seen, and ``security_log`` writes the events for a SIEM.
 * ``replies`` has the errors (``ProblemError``), reads parameters and writes answers.
-* ``unserved`` tells lists of records which ones have left the network with their hospital.
 * ``services`` has the parts of the node.
 """

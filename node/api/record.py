@@ -93,7 +93,6 @@ from node.api.routes import (
 )
 from node.api.services import Services, made_by, mark_own
 from node.api.trail import named, take_turns
-from node.api.unserved import gaps_of_unserved
 from node.contracts.entries import MEMBERS, PEOPLE, RECORDS, Patient, present_name
 from node.contracts.people import LINKS_MAX
 from node.contracts.policy import UNDATED, show_day
@@ -118,6 +117,7 @@ from node.records.patient_check import is_about_another
 from node.records.record_identity import How, Pairing
 from node.records.record_search import FOUND_MAX, RelevanceRequest, SearchRequest
 from node.source.lacks import FRESH_KINDS, Question
+from node.source.unserved import gaps_of_unserved
 from node.vault.errors import VaultError, VaultUnreachableError
 from node.views.record import list_corrections, list_erasures, show_correction, show_erasure, show_record
 from node.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX, chain, show_id

@@ -18,7 +18,6 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.transaction import derived_id
 from node.api.services import Services, mark_own
-from node.api.unserved import gaps_of_unserved
 from node.contracts.access import why_withheld
 from node.contracts.entries import ACCESSES, CONSENTS, RECORDS, AccessEntry, RecordEntry, present_name
 from node.contracts.protocol import version_in_force
@@ -53,6 +52,7 @@ from node.records.access import NOT_LOGGED, CustodianUnreachableError, OpenedRea
 from node.records.record_search import Match, SearchRequest
 from node.source.lacks import FRESH_KINDS, Question
 from node.source.occasions import kinds_of
+from node.source.unserved import gaps_of_unserved
 from node.views.access import Treatment, check_reads
 from node.views.record import show_record
 from node.views.rendering import show_time_ms

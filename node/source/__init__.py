@@ -16,5 +16,6 @@
 | ``mllp`` | receives HL7 version 2. ``admissions`` acts on each message, and ``visits`` knows the late ones |
 | ``bulk`` | fetches a Bulk Data export, and sorts its lines by patient. ``exports`` files them at the node |
 | ``inventories`` | notes what an export lacks, and tells readers |
+| ``unserved`` | names the records that have left the network with their hospital |
 | ``parts`` | connects all of these |
 """
