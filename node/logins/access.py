@@ -14,6 +14,7 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import RECORD_VERSION, BlobError, Release, SealError, decrypt_stream, open_data_key
 from caretrace.protocol.access import READS_MAX, ReadsDecided, ReceiveReads, RequestReads
 from caretrace.protocol.codes import EMERGENCY_PURPOSE
+from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.transaction import derived_id
@@ -817,21 +818,7 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
         found, unsorted = await services.catalogue.select(request)
     except FhirError as error:
         raise LoginError(Failure.INVALID, error.code, str(error), field=error.field) from None
-
-    def shown(each: Match, *, is_placed: bool) -> Candidate:
-        entry = RECORDS.get(services.ledger.state, each.record)
-        assert entry is not None, "a search finds only registered records"
-        return Candidate(
-            record=IdKind.RECORD.id(each.record),
-            first=IdKind.RECORD.id(load_versions(services.ledger.state, each.record)[0]),
-            position=each.position,
-            is_placed=is_placed,
-            kind=each.kind,
-            entry=show_record(services.ledger.state, each.record) if asked.kind == DOCUMENT else None,
-            custodian=present_name(entry.custodian, services.ledger.state),
-            is_counted=treatment.is_counted(each.record),
-        )
-
+    shown = partial(_candidate, services.ledger.state, treatment, with_entry=asked.kind == DOCUMENT)
     answer = Candidates(
         sorted=tuple(shown(each, is_placed=True) for each in found[: asked.limit]),
         unsorted=tuple(shown(each, is_placed=False) for each in unsorted),
@@ -841,3 +828,20 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
     )
     await mark_own(services, [each.entry for each in (*answer.sorted, *answer.unsorted) if each.entry])
     return answer
+
+
+def _candidate(
+    state: StateReader, treatment: Treatment, match: Match, *, is_placed: bool, with_entry: bool
+) -> Candidate:
+    entry = RECORDS.get(state, match.record)
+    assert entry is not None, "a search finds only registered records"
+    return Candidate(
+        record=IdKind.RECORD.id(match.record),
+        first=IdKind.RECORD.id(load_versions(state, match.record)[0]),
+        position=match.position,
+        is_placed=is_placed,
+        kind=match.kind,
+        entry=show_record(state, match.record) if with_entry else None,
+        custodian=present_name(entry.custodian, state),
+        is_counted=treatment.is_counted(match.record),
+    )

@@ -53,6 +53,8 @@ _OWN_KEY_BYTES_MAX = len(encode(DataKey(bytes(DATA_KEY_BYTES), bytes(BLOB_ID_BYT
 """The key of a copy is longer, because it has a location."""
 POINTERS_MAX = 16_384
 """So many opened pointers stay in memory. One read needs its pointer several times, and the ledger keeps it anyway."""
+KNOWN_MAX, KNOWN_BYTES_MAX = 4096, 1024
+"""So many opened values of up to this size stay in memory. Each decision about a file needs its patient's numbers."""
 
 
 class SealedRows(SecretRows):
@@ -107,6 +109,8 @@ class DataKeys:
         self._copies = SecretRows(store, _COPY)
         self._known_key = b""
         self._pointers = lru_cache(POINTERS_MAX)(self._location_in)
+        # By the stored bytes, so that a value that was changed or damaged is opened again.
+        self._opened_known = lru_cache(KNOWN_MAX)(self._unseal)
 
     def rows(self, kind: str) -> SealedRows:
         """Return the sealed rows of a kind, for a feature that must list or erase its secrets."""
@@ -244,7 +248,7 @@ class DataKeys:
         """
         with suppress(BlobNotFoundError):
             # Looking must not create the key of the names: it also happens on a full disk.
-            return self._open(self._known(name), name) if self.find_names_key() else None
+            return self._open(self._known(name), name, may_stay=True) if self.find_names_key() else None
         return None
 
     def keep_known(self, name: bytes, content: bytes) -> None:
@@ -259,6 +263,7 @@ class DataKeys:
         """Overwrite and remove the value under a name. It is no error if there is none."""
         if self.find_names_key():  # Without this key, no value was ever stored.
             self.store.erase(self._known(name))
+            self._opened_known.cache_clear()
 
     def study_secret(self, study: bytes, patient: bytes) -> bytes:
         """Return the secret behind a patient's pseudonym and shift of dates in one study. Backups have its key."""
@@ -314,10 +319,14 @@ class DataKeys:
                 return self._open(name, record)
         return self._open(record.hex(), record)
 
-    def _open(self, name: str, subject: bytes) -> bytes:
+    def _open(self, name: str, subject: bytes, *, may_stay: bool = False) -> bytes:
         try:
             if (sealed := self.store.get(name)) is None:
                 raise BlobNotFoundError(f"{name} is not in this vault")
-            return open_at_rest(self._secrets, sealed, subject)
+            unseal = self._opened_known if may_stay and len(sealed) <= KNOWN_BYTES_MAX else self._unseal
+            return unseal(sealed, subject)
         except (RowDamagedError, SealError) as error:
             raise DataKeyDamagedError(f"{name}: {error}") from None
+
+    def _unseal(self, sealed: bytes, subject: bytes) -> bytes:
+        return open_at_rest(self._secrets, sealed, subject)
