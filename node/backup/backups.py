@@ -18,6 +18,7 @@ from secrets import token_hex
 from tempfile import TemporaryDirectory
 from typing import IO, NamedTuple
 
+from msgspec import Struct
 from msgspec.structs import replace
 from pyrage import x25519
 
@@ -75,7 +76,7 @@ _DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
 TIME_FORMAT = "%Y%m%dT%H%M%SZ"
 
 
-class CreatedBackup(NamedTuple):
+class CreatedBackup(Struct, frozen=True, kw_only=True):
     """A new backup.
 
     Attributes:
@@ -139,7 +140,7 @@ def create(
                 gone += _remove_oldest(backups, may=makes_room)
         surplus = thinned_out(backups.names(), now) if thins else ()
         expired = gone + _expire(backups, oldest.strftime(TIME_FORMAT), name, surplus)
-    return made._replace(expired=expired)
+    return replace(made, expired=expired)
 
 
 def _write_set(
@@ -180,7 +181,15 @@ def _write_set(
     backups.save_lacks(name, lacks)
     backups.save(name, content)
     slot = max((each.last for each in stored.copy.segments), default=0) if stored else 0
-    return CreatedBackup(name, size_bytes, content.ciphertexts, copied, damaged, (), slot)
+    return CreatedBackup(
+        name=name,
+        sealed_bytes=size_bytes,
+        blobs=content.ciphertexts,
+        copied=copied,
+        damaged=damaged,
+        expired=(),
+        slot=slot,
+    )
 
 
 def _check_mounted(home: Home, config: Config) -> None:

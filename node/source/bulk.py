@@ -43,7 +43,7 @@ class _File(msgspec.Struct):
     count: int | None = None
 
 
-class _Manifest(msgspec.Struct, rename="camel"):
+class _Manifest(msgspec.Struct, rename="camel", kw_only=True):
     transaction_time: str
     request: str = ""
     requires_access_token: bool = True

@@ -33,11 +33,12 @@ async def tell(town, kind, more=""):
 
 
 async def read(town):
-    """The text of the letter, and whether the search has a gap."""
+    """The text of the letter, and whether the search has a gap besides the types that this hospital never copies."""
     found, gaps = await town.search(LETTERS)
     (current,) = [each for each in found if each["status"] == "current"]
     name = current["content"][0]["attachment"]["url"].rpartition("/")[2]
-    return (await town.gateway.send("ito", "GET", f"/Binary/{name}", headers={"accept": "text/plain"})).text, bool(gaps)
+    letter = await town.gateway.send("ito", "GET", f"/Binary/{name}", headers={"accept": "text/plain"})
+    return letter.text, any(not code.endswith(".not_copied") for code in gaps)
 
 
 @pytest.mark.parametrize("cause", ["document message", "corrected result", "source pull", "a day"])
