@@ -11,7 +11,7 @@ import os
 import pwd
 import re
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib import import_module
@@ -385,24 +385,6 @@ def read_text(path: Path, size_bytes_max: int) -> str:
         if b"\0" in data:
             raise _unreadable(path, "not a text", "save it as CSV UTF-8") from None
         return data.decode("latin-1")
-
-
-def read_table(path: Path, size_bytes_max: int, on_hidden: Callable[[str], None]) -> str:
-    """Read a table: a text, or the one visible sheet of an xlsx workbook. ``on_hidden`` gets the titles of the others.
-
-    It raises the same errors as ``read_text``.
-    """
-    # Imported late: most commands read no table.
-    from node.workbooks import WorkbookError, is_workbook, only_sheet
-
-    if path.is_file():
-        with path.open("rb") as file:
-            try:
-                if is_workbook(file):
-                    return only_sheet(file, size_bytes_max, on_hidden)
-            except WorkbookError as error:
-                raise _unreadable(path, "not one table", str(error)) from None
-    return read_text(path, size_bytes_max)
 
 
 def _encoding(data: bytes) -> str:

@@ -16,6 +16,7 @@ from importlib.metadata import version as version_of
 from pathlib import Path
 from statistics import median
 from typing import Literal
+from urllib.parse import urlsplit
 
 import click
 import msgspec
@@ -193,10 +194,16 @@ def _keys(home: Home, config: Config) -> Finding:
 
 def _certificate(home: Home, config: Config) -> Finding:
     try:
-        certificate_of(home, config)
+        certificate = certificate_of(home, config)
     except ConfigError as error:
         return Finding("certificate", "bad", str(error), "a running node keeps the previous one, but would not start")
-    return Finding("certificate", "good", f"{config.http_certificate} and its key can be used")
+    assert certificate is not None, "the settings name one"
+    # Imported late: it loads the library that reads certificates.
+    from caretrace.keys.certificate_check import check_certificate
+
+    # People see the certificate of a load balancer, which may know the node by any name.
+    host = None if config.http_proxies else urlsplit(config.http_url).hostname
+    return Finding("certificate", *check_certificate(certificate, host))
 
 
 def _disk(home: Home, config: Config) -> Iterator[Finding]:

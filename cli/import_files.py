@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from caretrace.client.errors import CareTraceError, Exit
 from node.access_log.intake import FormError, HeaderError
-from node.workbooks import WorkbookError, is_workbook, sheets, visible_files
+from node.workbooks import WorkbookError, is_workbook, visible_files, whole_sheets
 
 _GZIP = b"\x1f\x8b"
 
@@ -46,7 +46,7 @@ def digest_of(file: Path) -> bytes:
 
 
 def read_parts(file: Path, read: Callable[[Part], None]) -> list[str]:
-    """Pass a file to ``read``, or each sheet of a workbook. Return a note for each sheet that was not read.
+    """Pass a file to ``read``, or each sheet of a workbook. Return notes on unread sheets and on hidden rows.
 
     Raises:
         FormError: the file cannot be read to its end, or no sheet has the header.
@@ -61,8 +61,8 @@ def read_parts(file: Path, read: Callable[[Part], None]) -> list[str]:
                 skipped.append((part.sheet, error))
     if len(skipped) == count:
         raise skipped[0][1] if skipped else FormError("it is empty")
-    unread = [*skipped, *((sheet, "it is hidden") for sheet in hidden)]
-    return [f"{file.name}: the sheet {sheet!r} was not read: {why}" for sheet, why in unread]
+    unread = [f"the sheet {sheet!r} was not read: {why}" for sheet, why in skipped]
+    return [f"{file.name}: {note}" for note in (*unread, *hidden)]
 
 
 def unreadable(file: Path, error: FormError, hint: str = "", facts: dict[str, object] | None = None) -> CareTraceError:
@@ -80,10 +80,10 @@ def _form_errors() -> Iterator[None]:
         raise FormError(str(error)) from None
 
 
-def _parts(file: BufferedReader, on_hidden: Callable[[str], None]) -> Iterator[Part]:
+def _parts(file: BufferedReader, note: Callable[[str], None]) -> Iterator[Part]:
     position = file.tell if file.seekable() else int
     if is_workbook(file):
-        yield from (Part(title, _reader(lines), position) for title, lines in sheets(file, on_hidden))
+        yield from (Part(title, _reader(lines), position) for title, lines, _ in whole_sheets(file, note))
     else:
         yield Part("", (gzip.GzipFile(fileobj=file) if file.peek(2).startswith(_GZIP) else file).read, position)
 

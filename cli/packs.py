@@ -7,6 +7,7 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, update_wrapper
+from io import BytesIO
 from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -21,7 +22,7 @@ from caretrace.client.session import Session
 from caretrace.protocol import gs1
 from caretrace.protocol.barcodes import exact_readings, read_carrier, read_epc
 from caretrace.protocol.gs1 import Gs1Error, days_meant
-from cli.command import Answer, read_table
+from cli.command import Answer, read_text
 from cli.layout import facts, printable
 from cli.options import AtNode, Function, with_options
 from cli.times import PRINTED_EXPIRY
@@ -64,6 +65,9 @@ _SERIALS = (
         metavar="FILE",
         type=click.Path(path_type=Path),
         help="A list or a table (CSV, xlsx) of serial numbers, or a folder of such files.",
+    ),
+    click.option(
+        "--hidden-rows", type=click.Choice(["include", "skip"]), help="What to do with rows that a workbook hides."
     ),
     click.option("--dry-run", is_flag=True, help="Show which packs the command would apply to, and change nothing."),
 )
@@ -188,9 +192,14 @@ def packs(function: Function) -> Function:
     """Add the options for packs of one product, which the command gets as ``numbers``."""
 
     def with_numbers(
-        *positional: Any, serials: tuple[str, ...], file: Path | None, dry_run: bool, **values: Any
+        *positional: Any,
+        serials: tuple[str, ...],
+        file: Path | None,
+        hidden_rows: str | None,
+        dry_run: bool,
+        **values: Any,
     ) -> Any:
-        listed = PackList([], []) if file is None else read_pack_list(file, values)
+        listed = PackList([], []) if file is None else read_pack_list(file, values, hidden_rows)
         if dry_run:
             return preview([*serials, *listed.serials], listed.doubts, values)
         for doubt in listed.doubts:
@@ -276,24 +285,24 @@ class PackList(NamedTuple):
     doubts: list[str]
 
 
-def read_pack_list(path: Path, named: Mapping[str, Any]) -> PackList:
+def read_pack_list(path: Path, named: Mapping[str, Any], hidden_rows: str | None = None) -> PackList:
     """Read the serial numbers of a list, or of the lists in a folder in the order of their names.
 
     Columns for GTIN, lot or expiry must match the values in ``named``, which come from the command line: ``gtin``,
-    ``lot`` and ``expiry_s``, the last second of use.
+    ``lot`` and ``expiry_s``, the last second of use. A workbook with hidden rows requires ``hidden_rows``.
 
     Raises:
         CareTraceError: it is not a list, or a line of it is ambiguous or damaged.
         OSError: the file cannot be read.
     """
     if not path.is_dir():
-        return _read_file(path, named)
+        return _read_file(path, named, hidden_rows)
     # Imported late: it loads the readers of the access log.
     from cli.import_files import files_in
 
     joined, first = PackList([], []), dict[str, Path]()
     for file in files_in(path):
-        serials, doubts = _read_file(file, named)
+        serials, doubts = _read_file(file, named, hidden_rows)
         if twice := [serial for serial in serials if first.setdefault(serial, file) != file]:
             doubts.append(f"{file.name}: {twice[0]} is also in {first[twice[0]].name}")
         joined.serials.extend(serials)
@@ -301,9 +310,48 @@ def read_pack_list(path: Path, named: Mapping[str, Any]) -> PackList:
     return joined
 
 
-def _read_file(file: Path, named: Mapping[str, Any]) -> PackList:
-    hidden: list[str] = []
-    lines = _LINE_END.split(read_table(file, _LIST_BYTES_MAX, hidden.append))
+def _lines_of(file: Path, hidden_rows: str | None, notes: list[str]) -> list[str]:
+    """Return the lines of a text, or of a workbook's sheet with the packs. Add to ``notes`` what was left out."""
+    # Imported late: most commands read no table.
+    from node.workbooks import WorkbookError, is_workbook, sheets
+
+    with file.open("rb") if file.is_file() else BytesIO() as opened:
+        if not is_workbook(opened):
+            return _LINE_END.split(read_text(file, _LIST_BYTES_MAX))
+        try:
+            found = [(each, _LINE_END.split(each.text(_LIST_BYTES_MAX))) for each in sheets(opened, notes.append)]
+        except WorkbookError as error:
+            raise CareTraceError("list.unreadable", f"{file.name} is not one table", hint=str(error)) from None
+    chosen = [(sheet, lines) for sheet, lines in found if len(found) == 1 or _has_packs(file, lines)] or found
+    if len(chosen) > 1:
+        hint = f"the workbook has the sheets {chosen[0][0].title!r} and {chosen[1][0].title!r}; keep only one"
+        raise CareTraceError("list.unreadable", f"{file.name} is not one table", hint=hint)
+    if not chosen:
+        return []
+    sheet, lines = chosen[0]
+    others = [each.title for each, _ in found if each is not sheet]
+    notes += [f"the sheet {title!r} was not read: it has no serial numbers" for title in others]
+    if sheet.hidden:
+        if hidden_rows is None:
+            hint = "--hidden-rows include, or --hidden-rows skip"
+            raise CareTraceError("list.hidden_rows", f"{file.name}: {sheet.about_hidden_rows()}", hint=hint)
+        notes.append(
+            f"{sheet.about_hidden_rows()}; hidden rows were {'skipped' if hidden_rows == 'skip' else 'read too'}"
+        )
+    skipped = set(sheet.hidden if hidden_rows == "skip" else ())
+    return ["" if number in skipped else line for number, line in enumerate(lines, 1)]
+
+
+def _has_packs(file: Path, lines: Sequence[str]) -> bool:
+    """Tell whether a sheet names a column of serial numbers, or could be a list of them without a name."""
+    filled = [line for line in map(_clean, lines) if line]
+    numbers = [line for line in filled if _is_serial(line) and any(map(str.isdigit, line))]
+    return _table(file, lines) is not None or 2 * len(numbers) >= len(filled)
+
+
+def _read_file(file: Path, named: Mapping[str, Any], hidden_rows: str | None) -> PackList:
+    notes: list[str] = []
+    lines = _lines_of(file, hidden_rows, notes)
     table = _table(file, lines)
     rows = _plain_rows(file, lines) if table is None else list(_checked_rows(file, table, named))
     if not rows:
@@ -317,7 +365,7 @@ def _read_file(file: Path, named: Mapping[str, Any]) -> PackList:
         except gs1.Gs1Error as error:
             hint = _AS_TEXT if text.startswith("#") else "correct it, or delete the line"
             raise _bad_line(file, line, f"{_shown(text)} is not a serial number: {error}", hint) from None
-    unread = [f"{file.name}: the sheet {sheet!r} was not read: it is hidden" for sheet in hidden]
+    unread = [f"{file.name}: {note}" for note in notes]
     return PackList([text for _, (text,) in rows], [*unread, *_doubts(file, rows, is_table=table is not None)])
 
 

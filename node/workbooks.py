@@ -9,7 +9,7 @@ from datetime import datetime
 from io import StringIO
 from itertools import chain, islice
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, NamedTuple
 from zipfile import BadZipFile, ZipFile
 
 ZIP = b"PK\x03\x04"
@@ -26,10 +26,41 @@ _CONTROL = re.compile(r"_x(00[01][0-9A-Fa-f])_")
 _SPACES = re.compile(r"[^\S\x1d]+")
 """Matches white space, but not the separator of GS1 barcodes."""
 _NO_RESULT = re.compile(rb'<c (?![^<>]*t="str")[^<>]*><f\b[^<>]*(?:/>|>[^<>]*</f>)(?:<v ?/>|<v></v>)?</c>')
+_ROW = re.compile(rb"<(?:\w+:)?row\b([^<>]*)")
+_ROW_NUMBER = re.compile(rb"""\sr=["']([0-9]+)""")
+_HIDDEN = re.compile(rb"""\s(?:hidden=["'](?:1|true)|ht=["']0(?:\.0+)?)["']""")
+_ROWS_NAMED = 5
 
 
 class WorkbookError(Exception):
     """A workbook is damaged, or too large."""
+
+
+class Sheet(NamedTuple):
+    """A sheet as one line for each row, with tabs between the cells. ``hidden`` has the numbers of hidden rows."""
+
+    title: str
+    lines: Iterator[str]
+    hidden: list[int]
+
+    def text(self, chars_max: int) -> str:
+        """Return all lines.
+
+        Raises:
+            WorkbookError: they are too long, or damaged.
+        """
+        text = StringIO()
+        for line in self.lines:
+            text.write(line)
+            if text.tell() > chars_max:
+                raise WorkbookError("the workbook is too large; split it")
+        return text.getvalue()
+
+    def about_hidden_rows(self) -> str:
+        """Say how many rows are hidden, and name the first."""
+        named = ", ".join(map(str, self.hidden[:_ROWS_NAMED])) + (", ..." if self.hidden[_ROWS_NAMED:] else "")
+        count = f"1 row (row {named})" if len(self.hidden) == 1 else f"{len(self.hidden)} rows (rows {named})"
+        return f"the sheet {self.title!r} hides {count}"
 
 
 def visible_files(path: Path) -> list[Path]:
@@ -55,10 +86,8 @@ def is_workbook(file: IO[bytes]) -> bool:
         file.seek(0)
 
 
-def sheets(file: IO[bytes], on_hidden: Callable[[str], None] = lambda _: None) -> Iterator[tuple[str, Iterator[str]]]:
-    """Yield the title and the lines of each visible sheet that has cells. Tabs separate the cells.
-
-    ``on_hidden`` gets the title of each hidden sheet.
+def sheets(file: IO[bytes], note: Callable[[str], None]) -> Iterator[Sheet]:
+    """Yield each visible sheet that has cells. ``note`` gets a sentence about each hidden one.
 
     Raises:
         WorkbookError: also while the lines are read.
@@ -80,27 +109,43 @@ def sheets(file: IO[bytes], on_hidden: Callable[[str], None] = lambda _: None) -
             # Some programs state a wrong size, and rows beyond it would be lost.
             sheet.reset_dimensions()
             if sheet.sheet_state != "visible":
-                on_hidden(sheet.title)
+                note(f"the sheet {sheet.title!r} was not read: it is hidden")
             elif any(_rows(sheet)):
-                yield sheet.title, _lines(sheet)
+                yield Sheet(sheet.title, _lines(sheet), _hidden_rows(sheet))
 
 
-def only_sheet(file: IO[bytes], chars_max: int, on_hidden: Callable[[str], None] = lambda _: None) -> str:
-    """Return the text of a workbook's one visible sheet. ``on_hidden`` gets the title of each hidden one.
+def whole_sheets(file: IO[bytes], note: Callable[[str], None]) -> Iterator[Sheet]:
+    """Yield the same as ``sheets``, for readers that take hidden rows too. ``note`` gets a sentence about these."""
+    for sheet in sheets(file, note):
+        if sheet.hidden:
+            note(f"{sheet.about_hidden_rows()}; hidden rows were read too")
+        yield sheet
+
+
+def only_sheet(file: IO[bytes], chars_max: int, note: Callable[[str], None]) -> str:
+    """Return the text of a workbook's one visible sheet. ``note`` gets a sentence about all that is hidden.
 
     Raises:
         WorkbookError: it is damaged or too long, or has several sheets with cells.
     """
-    text, titles = StringIO(), []
-    for title, lines in sheets(file, on_hidden):
-        titles.append(title)
-        if len(titles) > 1:
-            raise WorkbookError(f"the workbook has the sheets {titles[0]!r} and {title!r}; keep only one")
-        for line in lines:
-            text.write(line)
-            if text.tell() > chars_max:
-                raise WorkbookError("the workbook is too large; split it")
-    return text.getvalue()
+    found = [(sheet.title, sheet.text(chars_max)) for sheet in islice(whole_sheets(file, note), 2)]
+    if len(found) > 1:
+        raise WorkbookError(f"the workbook has the sheets {found[0][0]!r} and {found[1][0]!r}; keep only one")
+    return found[0][1] if found else ""
+
+
+def _hidden_rows(sheet: Any) -> list[int]:
+    """Return the numbers of the rows with cells that a filter or a person has hidden."""
+    hidden, number, rest = set[int](), 0, b""
+    # The library drops the attributes of rows when it streams a sheet.
+    with _reading(), sheet._get_source() as part:
+        while piece := part.read(1 << 20):
+            whole, _, rest = (rest[-(1 << 16) :] + piece).rpartition(b">")
+            for attributes in _ROW.findall(whole):
+                number = int(stated[1]) if (stated := _ROW_NUMBER.search(attributes)) else number + 1
+                if number <= ROWS_MAX and _HIDDEN.search(attributes):
+                    hidden.add(number)
+    return [number for number, cells in enumerate(_rows(sheet) if hidden else (), 1) if cells and number in hidden]
 
 
 def _lacks_results(archive: ZipFile, sheet: str) -> bool:

@@ -591,6 +591,7 @@ _PERSON = {
 _DEPARTMENT = "department,dept,department name,department id,ward,unit,abteilung,fachabteilung,station"
 _DEPARTMENT += ",home department,nursing unit,nurse unit,organisationseinheit"
 _USER = "user id,user,user name,login,account,benutzer,benutzername,kennung"
+_USER += ",sam account name,user principal name"  # Active Directory
 _STAFF_NUMBER = "staff id,employee id,employee number,personalnummer,personal nr"
 _ENCOUNTER = {
     "patient": _NUMBER,

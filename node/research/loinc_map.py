@@ -61,7 +61,7 @@ class LoincMap:
             if self._read[0] != (stamp := [(file, each.st_mtime_ns, each.st_size) for file, each in files.items()]):
                 codes: LocalCodes = {}
                 for place in files:
-                    on_hidden = partial(log.warning, "%s: the sheet %r was not read: it is hidden", place)
+                    on_hidden = partial(log.warning, "%s: %s", place)
                     codes = parse_map(place.read_bytes(), codes, on_hidden)
                 self._read = stamp, codes
         except (OSError, LoincMapError) as error:
@@ -72,7 +72,7 @@ class LoincMap:
 def parse_map(
     content: bytes, known: LocalCodes | None = None, on_hidden: Callable[[str], None] = lambda _: None
 ) -> LocalCodes:
-    """Return the codes in a file, with the ``known`` ones of other files. ``on_hidden`` gets each hidden sheet's title.
+    """Return the codes in a file, with the ``known`` ones of other files. ``on_hidden`` is told what is hidden.
 
     Raises:
         LoincMapError: it has no table, a LOINC code is not valid, or one code has two LOINC codes.

@@ -17,6 +17,7 @@ from node.logins.openid_client import BACK, SIGNED_OUT, TEST_STATE, Attempt, Ope
 from node.logins.presets import PRESETS, pages_settings, people_rules
 from node.logins.programs import load_programs
 from node.logins.provider import Proof, Provider, ProviderError, check_login, fetch_userinfo, provider_of, rules_for
+from node.logins.socket_folder import missing_socket_folder
 from node.logins.tokens import (
     FRESH_LOGIN_S,
     LEEWAY_S,
@@ -51,10 +52,12 @@ def check_gateway(home: Home, config: Config) -> Check:
     """Check whether people can log in, and programs can authenticate."""
     settings = config.gateway
     try:
-        home.gateway_socket(config)
+        socket = home.gateway_socket(config)
         load_programs(home, settings.programs)
     except ConfigError as error:
         return Check("gateway", "bad", str(error), _PAGE)
+    if missing := missing_socket_folder(home, socket):
+        return Check("gateway", "bad", *missing)
     if not settings.issuer:
         return Check("gateway", "doubtful", "nobody can log in: the settings name no provider (issuer)", _PAGE)
     try:

@@ -7,6 +7,7 @@ import pytest
 from openpyxl import Workbook, load_workbook
 
 from caretrace.client.errors import CareTraceError
+from cli.import_files import read_parts
 from cli.packs import read_pack_list
 from node.research.loinc_map import LoincMapError, parse_map
 from node.workbooks import COLUMNS_MAX
@@ -89,3 +90,43 @@ def test_a_table_of_loinc_codes_keeps_its_zeros_and_names_a_code_that_became_a_d
     assert parse_map(file.read_bytes()) == {("", "0017"): "4548-4"}
     with pytest.raises(LoincMapError, match="row 2: '4548-04-01' is not a valid"):
         parse_map(saved(tmp_path, [["Code", "LOINC"], ["HB", date(4548, 4, 1)]]).read_bytes())
+
+
+def with_hidden_rows(folder: Path, *numbers: int) -> Path:
+    book = load_workbook(file := saved(folder, [["Serial"], [7100], [7101], [], [7102]]))
+    for number in numbers:
+        book.worksheets[1].row_dimensions[number].hidden = True
+    book.save(file)
+    return file
+
+
+def test_hidden_packs_are_counted_and_require_a_choice(tmp_path: Path) -> None:
+    file = with_hidden_rows(tmp_path, 3, 4)
+
+    with pytest.raises(CareTraceError, match=r"hides 1 row \(row 3\)"):
+        read_pack_list(file, NAMED)
+    assert read_pack_list(file, NAMED, "include").serials == ["7100", "7101", "7102"]
+    assert read_pack_list(file, NAMED, "skip") == (
+        ["7100", "7102"],
+        ["list.xlsx: the sheet 'Sheet1' hides 1 row (row 3); hidden rows were skipped"],
+    )
+
+
+def test_the_importers_of_tables_name_the_hidden_rows_that_they_read(tmp_path: Path) -> None:
+    read = list[bytes]()
+
+    notes = read_parts(with_hidden_rows(tmp_path, 2, 5), lambda part: read.append(part.read(1000)))
+
+    assert notes == ["list.xlsx: the sheet 'Sheet1' hides 2 rows (rows 2, 5); hidden rows were read too"]
+    assert b"7102" in read[0]
+
+
+def test_a_sheet_with_notes_is_named_and_left_out_but_a_second_list_is_not(tmp_path: Path) -> None:
+    packs = [["Serial"], [7100]]
+
+    assert read_pack_list(saved(tmp_path, [["Notes"], ["Keep the packs cool"]], packs), NAMED) == (
+        ["7100"],
+        ["list.xlsx: the sheet 'Sheet1' was not read: it has no serial numbers"],
+    )
+    with pytest.raises(CareTraceError, match="not one table"):
+        read_pack_list(saved(tmp_path, packs, [[7101]]), NAMED)

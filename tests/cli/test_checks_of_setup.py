@@ -1,0 +1,66 @@
+"""What goes wrong when a hospital sets up its node is found, and named with its remedy."""
+
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
+from cryptography.hazmat.primitives.asymmetric import ec
+
+from caretrace.keys.certificate_check import check_certificate
+from caretrace.keys.server_certificate import ServerCertificate
+from node.access_log.formats import KINDS, read_fields
+from node.config import Home, parse_config
+from node.runtime.login_checks import check_gateway
+
+HOST = "fhir.north.example"
+KEY = ec.generate_private_key(ec.SECP256R1())
+
+
+def issued(subject: str, issuer: str, days: int = 30) -> bytes:
+    now = datetime.now(UTC)
+    names = [x509.Name.from_rfc4514_string(f"CN={each}") for each in (issuer, subject)]
+    made = x509.CertificateBuilder(*names, KEY.public_key(), 1, now - timedelta(9), now + timedelta(days))
+    made = made.add_extension(x509.SubjectAlternativeName([x509.DNSName(subject)]), critical=False)
+    made = made.add_extension(x509.BasicConstraints(ca=subject == "issuing", path_length=None), critical=True)
+    return made.sign(KEY, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+
+
+@pytest.mark.parametrize(
+    ("chain", "state", "found"),
+    [
+        ([(HOST, "issuing"), ("issuing", "root")], "good", "clients that trust CN=root"),
+        ([(HOST, "issuing")], "doubtful", "its issuer CN=issuing does not follow"),
+        ([("other.example", "issuing"), ("issuing", "root")], "bad", f"not valid for '{HOST}'"),
+        ([(HOST, "issuing", -1), ("issuing", "root")], "bad", "expired"),
+    ],
+)
+def test_a_certificate_is_checked_for_name_dates_and_chain(tmp_path: Path, chain: list, state: str, found: str) -> None:
+    key = KEY.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    (file := tmp_path / "served.pem").write_bytes(b"".join(issued(*each) for each in chain) + key)
+
+    verdict, detail, _ = check_certificate(ServerCertificate(file), HOST)
+
+    assert (verdict, found in detail) == (state, True), detail
+
+
+def test_a_missing_folder_of_the_gateways_socket_is_named_with_its_group_and_mode(tmp_path: Path) -> None:
+    settings = f'name = "north"\nlisten = ["/ip4/127.0.0.1/tcp/1"]\n[gateway]\nurl = "https://{HOST}"\nsocket = "x/s"'
+
+    check = check_gateway(Home(tmp_path), parse_config(settings.encode(), {}))
+
+    assert (check.state, check.detail) == ("bad", f"gateway.socket: there is no folder {tmp_path}/x")
+    assert "-m 2750 -o caretrace -g caretrace-gateway" in check.try_this
+
+
+def test_the_titles_of_active_directory_are_recognised() -> None:
+    lines = [
+        "#TYPE Selected.Microsoft.ActiveDirectory.Management.ADUser\n",
+        '"UserPrincipalName","SamAccountName","EmployeeID","GivenName","Surname","StreetAddress","PostalCode"\n',
+    ]
+    titles = {field: each.split(",") for field, each in KINDS["staff"].titles.items()}
+
+    columns, _ = read_fields(iter(lines), titles, ["id"])
+
+    assert [*columns.values()] == ["SamAccountName", "GivenName", "Surname", "StreetAddress", "PostalCode"]
