@@ -14,7 +14,7 @@ class ComplaintNote(Struct, kw_only=True):
     note: str
     by: str
     time: Time
-    is_answered: bool
+    is_answered: bool = False
 
 
 class KnownPatient(Struct, kw_only=True):
@@ -81,7 +81,7 @@ class ListScope(Struct, kw_only=True):
     until: Time | None
     after_seal: int | None
     seal: int | None
-    is_pending: bool
+    is_pending: bool = False
     listed: Omittable[Time] = UNSET
 
 
@@ -306,7 +306,7 @@ class BreachReport(Struct, kw_only=True):
     accounts: list[StaffAccount]
     scope: ListScope
     sources: list[SourceCoverage]
-    coverage: list[SourceDays]
+    coverage: list[SourceDays] = []
     accesses: int
     failed: int
     kinds: list[KindCount]
