@@ -170,4 +170,4 @@ def test_a_product_without_serial_numbers_does_not_mean_a_whole_container() -> N
 
     for named in ({"gtin": "00614141123452", "lot": None}, {"gtin": None, "lot": "A-17"}):
         with pytest.raises(CareTraceError, match="serial numbers"):
-            unpacked(serials=(), file=None, dry_run=False, quantity=None, containers=(), **named)
+            unpacked(serials=(), file=None, hidden_rows=None, dry_run=False, quantity=None, containers=(), **named)
