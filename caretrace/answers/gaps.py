@@ -10,7 +10,7 @@ _CAUSES = {
     "unreachable": "{member} or its EHR does not answer, so {what} may be missing or outdated",
     "refused": "{member} has {what} in its EHR that could not be copied; ask that hospital",
     "withheld": "the EHR of {member} has withheld {what}; ask that hospital",
-    "not_copied": "{member} does not copy {what} from its EHR; ask that hospital",
+    "not_copied": "{member} does not copy all {what} from its EHR; ask that hospital",
     "identity": "{member} is not sure who the patient is in its EHR, so {what} may be missing; ask that hospital",
     "lost": "{member} has lost {what}, or they are damaged; ask that hospital",
     "left": "{member} has left the network, and no other hospital has these {what}",

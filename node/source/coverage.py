@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 import trio
 
 from caretrace.answers.gaps import RecordGap
-from node.config import SOURCE_SEARCHES, SourceSettings
+from node.config import SourceSettings
 from node.fhir.search import DOCUMENT
 from node.member.context import MemberContext
 from node.source.ehr import Ehr
@@ -80,9 +80,9 @@ class Coverage:
         pulls = self._pulls
         is_own = question.is_own and await pulls.numbers_of(patient) and not await pulls.obstacle(patient)
         wanted = pulls.occasions.kinds if is_own else await pulls.wanted(patient)
-        return (
-            await self._inventories.coverage(patient, wanted) if wanted else await self._unfollowed(patient, question)
-        )
+        if not wanted:
+            return await self._unfollowed(patient, question)
+        return await self._inventories.coverage(patient, [each for each in wanted if each not in self._ehr.plan.absent])
 
     async def _unfollowed(self, patient: bytes, question: Question) -> FileCoverage:
         """Answer for a file that is not kept in step."""
@@ -139,9 +139,9 @@ class Coverage:
         ]
 
     def _left_out(self, wanted: Collection[str]) -> list[str]:
-        """Return the types that a reader may get, and that are not searched. A letter may be of any category."""
-        searched = {*self._pulls.kinds} & {*wanted}
-        usual = (kind for kind in SOURCE_SEARCHES if kind in wanted or kind == DOCUMENT)
+        """Return the types that a reader may get, and that are not searched whole. A letter may be of any category."""
+        searched = {*self._pulls.kinds} & {*wanted} - {*self._ehr.plan.narrowed}
+        usual = (kind for kind in self._pulls.occasions.kinds if kind in wanted or kind == DOCUMENT)
         return [kind for kind in usual if kind not in searched and kind not in self._ehr.plan.absent]
 
     def _due(self, wanted: Mapping[str, Since], progress: FileProgress) -> list[str]:

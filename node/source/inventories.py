@@ -1,4 +1,4 @@
-"""Notes what a Bulk Data export lacks: the types that have failed, and the resources that it no longer has.
+"""Notes what a Bulk Data export lacks: the types that it was not asked for or has failed, and what it no longer has.
 
 An EHR that gives only exports cannot be asked again. So each such lack is a problem until a later export settles it.
 """
@@ -67,7 +67,7 @@ class Inventories:
         return self._has_any
 
     async def coverage(self, patient: bytes, kinds: Collection[str]) -> FileCoverage:
-        """Return what the exports lack of a file, and how old some of its types are."""
+        """Return what the exports lack of a file. Of some types, say how old they are, or that no export had them."""
         own, exported = (await self._progress.of(patient)).problems, (await self._progress.copies(patient)).exported
         problems = (*own, *(await self._progress.of(HOSPITAL)).problems)
         lacks = lacks_by_problems(each for each in own if each.code != NOT_EXPORTED)
@@ -75,6 +75,8 @@ class Inventories:
             if found := [each for each in problems if each.code == code]:
                 named = tuple(dict.fromkeys(each.kind for each in found))
                 lacks.append(Lack(cause, () if WHOLE_FILE in named else named, min(each.time_ms for each in found)))
+        unasked = tuple(kind for kind in kinds if kind not in exported and not any(e.concerns([kind]) for e in lacks))
+        lacks += [Lack("not_copied", unasked)] if unasked else []
         return FileCoverage(lacks=(*lacks,), read_ms=tuple(each for each in exported.items() if each[0] in kinds))
 
     async def report(self, export: ExportReport) -> None:

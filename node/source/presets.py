@@ -7,6 +7,7 @@ refusal as US Core demands that every server answers.
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
+from urllib.parse import parse_qsl
 
 from node.config import SourceSettings
 
@@ -25,6 +26,10 @@ def _categories(codes: str) -> tuple[str, ...]:
     return tuple(f"category={each}" for each in codes.split())
 
 
+_RARE_OBSERVATIONS = (
+    "imaging procedure exam therapy activity clinical-test sdoh functional-status disability-status cognitive-status "
+    "treatment-intervention-preference care-experience-preference"
+)
 _RARE_INTENTS = "proposal,original-order,reflex-order,filler-order,instance-order,option"
 US_CORE: Mapping[str, Conditions] = {
     "AllergyIntolerance": Conditions(("clinical-status=active,inactive,resolved",)),
@@ -33,11 +38,7 @@ US_CORE: Mapping[str, Conditions] = {
     "DiagnosticReport": Conditions(_categories("LAB"), _categories("RAD LP29684-5 LP29708-2 LP7839-6")),
     "DocumentReference": Conditions(_categories("clinical-note")),
     "Observation": Conditions(
-        _categories("laboratory vital-signs social-history"),
-        _categories(
-            "imaging procedure survey exam therapy activity clinical-test sdoh functional-status disability-status "
-            "cognitive-status treatment-intervention-preference care-experience-preference"
-        ),
+        _categories("laboratory vital-signs social-history"), _categories(f"survey {_RARE_OBSERVATIONS}")
     ),
 }
 """The parameters that an EHR may require, with all their values."""
@@ -72,7 +73,10 @@ PRESETS: Mapping[str, Preset] = {
     "epic": Preset(
         absent=("MedicationStatement",),
         required={
-            "Observation": Conditions(_categories("laboratory vital-signs social-history core-characteristics survey"))
+            "Observation": Conditions(
+                _categories("laboratory vital-signs social-history core-characteristics survey"),
+                _categories(f"{_RARE_OBSERVATIONS} LDA labor-delivery obstetrics-gynecology smartdata"),
+            )
         },
         births=("given and family",),
     ),
@@ -94,6 +98,13 @@ PRESETS: Mapping[str, Preset] = {
 }
 
 
+_RESULT_PARAMETERS = {"_count", "_sort", "_total", "_format", "_include", "_revinclude"}
+
+
+def _narrows(condition: str) -> bool:
+    return not {name for name, _ in parse_qsl(condition)} <= _RESULT_PARAMETERS
+
+
 class Plan:
     """What the node asks of one hospital's EHR.
 
@@ -101,6 +112,7 @@ class Plan:
         conditions: the operator's parameters for each type that is searched. An empty one leaves them to the node.
         kinds: these types.
         absent: the types that this kind of EHR does not have. They are no gap.
+        narrowed: the types of which the operator's parameters may leave something out.
         parameters: what every search adds to its query.
     """
 
@@ -113,6 +125,7 @@ class Plan:
             if kind not in self.absent:
                 self.conditions.setdefault(kind, []).append(condition)
         self.kinds = [*self.conditions]
+        self.narrowed = [kind for kind, each in self.conditions.items() if all(map(_narrows, each))]
         count, practice = self.preset.page_length, settings.practice
         self.parameters = f"&_count={count}" if count else ""
         self.parameters += f"&ah-practice=Organization/a-1.Practice-{practice}" if practice else ""

@@ -218,7 +218,7 @@ NO_ALLERGY, ASTHMA = entry(ALLERGY, "a1", "No known allergy"), entry("Condition"
 
 @pytest.fixture
 def exported(network, tmp_path):
-    """Imports an export of a day in December. Returns the exit code, and the gaps that a reader then sees."""
+    """Imports an export of a day in December. Returns the exit code, and a reader's gaps that have a time."""
     did = link(network, "4711")
     network.chain.grant(Actor("4711"), FOR_SOUTH)
 
@@ -229,7 +229,8 @@ def exported(network, tmp_path):
         if request:
             (folder / "manifest.json").write_text(json.dumps(manifest))
         exit_code = network.run("source", "import", str(folder), *options, *NORTH).exit_code
-        gaps = network.ask("record", "list", "--patient", did, *NORTH).get("incomplete", [])
+        run.gaps = network.ask("record", "list", "--patient", did, *NORTH).get("incomplete", [])
+        gaps = [each for each in run.gaps if each.get("as_of")]
         return exit_code, [(each["types"], each["as_of"][:10] if request else "") for each in gaps]
 
     run.did = did
@@ -245,6 +246,16 @@ def test_a_type_that_has_failed_is_a_gap_until_an_export_covers_it(exported):
         assert exported(3, PIA, NO_ALLERGY, ASTHMA, request=request) == (0, gap)
     assert exported(4, PIA, NO_ALLERGY, ASTHMA) == (0, [])
     assert exported(5, PIA, outcome(0, "The disk is full")[2]) == (1, [([], "2026-12-05")])
+
+
+@pytest.mark.parametrize("first", ["$export?_type=Patient,Condition", ""])
+def test_a_type_that_no_export_was_asked_for_is_a_gap(exported, first):
+    exported(1, PIA, ASTHMA, request=first)
+    (gap,) = exported.gaps
+    assert (gap["cause"], ALLERGY in gap["types"], "Condition" in gap["types"]) == ("not_copied", True, False)
+
+    exported(2, PIA, ASTHMA)
+    assert exported.gaps == []
 
 
 def test_what_a_whole_export_no_longer_has_is_a_gap_until_a_person_decides(network, exported):

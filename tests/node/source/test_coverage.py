@@ -163,6 +163,13 @@ async def test_a_type_that_the_hospital_does_not_search_is_a_gap(town):
     assert (await town.texts(ALLERGY), await town.search(MEDICINE)) == (["Penicillin"], ([], ["source.not_copied"]))
 
 
+async def test_own_parameters_are_a_gap_if_they_may_leave_something_out(town):
+    town.start(searches=(f"{ALLERGY}?_sort=-date", f"{MEDICINE}?intent=order"))
+    await copy(town, PENICILLIN, entry(MEDICINE, "m1", "Warfarin", intent="plan"))
+
+    assert (await town.texts(ALLERGY), await town.search(MEDICINE)) == (["Penicillin"], ([], ["source.not_copied"]))
+
+
 @pytest.mark.parametrize(
     ("narrowed", "kinds"),
     [

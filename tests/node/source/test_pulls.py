@@ -362,7 +362,8 @@ async def test_a_type_that_fails_or_is_refused_holds_up_no_other(town):
     answers.clear()
     town.start(searches=(ALLERGY, "Observation?category=laboratory", "Observation?category=vital-signs"))
     await town.refresh()
-    assert (await town.texts(ALLERGY), await town.texts("Observation")) == (["Penicillin"], ["K"])
+    results, codes = await town.search("Observation")
+    assert (await town.texts(ALLERGY), len(results), codes) == (["Penicillin"], 1, ["source.not_copied"])
 
 
 async def test_a_type_that_is_no_longer_searched_is_no_longer_a_problem(town):

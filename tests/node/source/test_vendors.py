@@ -34,6 +34,7 @@ FILE = (
     of_category("Condition", "Sepsis", "encounter-diagnosis"),
     of_category("Observation", "Pulse", "vital-signs"),
     of_category("Observation", "Mood", "survey"),
+    of_category("Observation", "Murmur", "exam"),
     *(of_category("Observation", f"Test{each}", "laboratory") for each in range(4)),
 )
 
@@ -107,7 +108,7 @@ async def test_an_emergency_finds_a_stranger_and_gets_the_whole_file(town, vendo
     assert ("north" in silent, await town.problems()) == (False, [])
     assert await town.texts(ALLERGY, found.did) == ["Penicillin"]
     assert await town.texts(MEDICINE, found.did) == ["Aspirin", "Heparin", "Warfarin"]
-    assert len(await town.texts("Observation", found.did)) == 6
+    assert len(await town.texts("Observation", found.did)) == 7
     assert await town.texts("MedicationStatement", found.did) == []
 
 
@@ -119,7 +120,7 @@ def test_each_search_works_with_the_preset_and_without_it(connect, vendor, has_p
     checks = checks_of(connect(VENDORS[vendor](), **settings))
 
     found = {search: each for search, each in checks.items() if each}
-    assert found == {ALLERGY: 1, MEDICINE: 3, "Condition": 2, "Observation": 6, "Patient?birthdate": 1}
+    assert found == {ALLERGY: 1, MEDICINE: 3, "Condition": 2, "Observation": 7, "Patient?birthdate": 1}
 
 
 @pytest.mark.parametrize("vendor", VENDORS)
@@ -188,7 +189,7 @@ def test_the_test_names_what_own_searches_miss_and_a_medicine_that_cannot_be_rea
     problems = problems_of(connect(UsCore(), searches=(MEDICINE, "Observation?category=laboratory")))
 
     assert [*problems] == ["Observation", "Medication/ID"]
-    assert "misses 2 of them" in problems["Observation"]
+    assert "misses 3 of them" in problems["Observation"]
 
 
 @pytest.mark.parametrize("vendor", VENDORS)
