@@ -19,8 +19,10 @@ from node.mail import mailer
 from node.mail.mailer import MailStore
 from node.mail.messages import MailError
 from node.metrics import Metrics
+from node.records.deposits import About
 from tests.node.contracts.test_consent_requests import WORDS
 from tests.support.glass import Glass
+from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.served import operating, services_of, until
 from tests.support.signing_clients import By, letting_people_in
@@ -247,6 +249,21 @@ async def test_a_delegate_is_not_told_of_hidden_reads_and_the_patient_that_he_ha
     assert (to, "has acted for you and ended an exclusion" in text) == (HERS, True)
     town.ok("consent.end_exclusion", of_dora, PIA)
     assert await town.sent() == []
+
+
+async def test_a_guardian_is_not_told_of_the_read_of_a_record_that_is_closed_to_him(town: Town) -> None:
+    guardian = AppointGuardian(PIA.key, EMIL.key, ("read",), town.time_s + DAY_S)
+    town.ok("identity.appoint_guardian", guardian, service("south"), service("north"))
+    town.grant(PIA, Provision(effect="permit", practitioners=(BEN.key,), purposes=("TREAT",)))
+    about = About(patient=PIA.key, categories=("note",), sensitivities=("NOPAT",))
+    ordinary, town.record = town.record, (await town.node.deposits.take(content_of(b"a note"), about)).record
+    await town.subscribe(EMIL, "emil@example.org")
+
+    town.read()
+    assert await town.sent() == []
+    town.record = ordinary
+    town.read()
+    assert [to for to, _ in await town.sent()] == ["emil@example.org"]
 
 
 async def test_after_a_day_without_the_server_and_restarts_each_message_comes_once(town: Town) -> None:
