@@ -60,6 +60,7 @@ from node.people.patient_names import (
     Text,
     is_clinician,
 )
+from node.people.protections import marks_of_delivery
 from node.records.filing import require_same_person
 from node.records.misfiled import MoveWish, NumberMover
 from node.views.rendering import chain, show_time_ms
@@ -145,6 +146,9 @@ class PatientNumberRoutes:
     async def _learn(self, did: bytes, numbers: Sequence[str], people: Sequence[dict[str, Any]]) -> None:
         await self._services.patient_numbers.learn(did, numbers, traits_of(people))
         await in_thread(self._services.patient_search.names.learn, did, numbers, demographics_of(people))
+        if marks := marks_of_delivery(people):
+            own = await in_thread(self._services.patient_numbers.numbers_of, did)
+            await self._services.registrar.protections.learn(own, marks)
 
     @route(
         "GET /v1/patient-numbers",

@@ -26,6 +26,7 @@ from node.contracts.signers import is_unclaimed
 from node.fhir.people import demographics_of, one_line
 from node.member.threads import in_thread
 from node.people.patient_names import Cause
+from node.people.protections import marks_of_delivery
 from node.people.unclaimed import IdentityCheck, RegistrationError
 from node.views.rendering import show_time_ms
 
@@ -80,6 +81,8 @@ class UnclaimedFiles:
         numbers = [await self._whole(each) for each in wish.numbers]
         known = await in_thread(lambda: next(filter(None, map(self._names.by_number, numbers)), None))
         stated = known.person if known and not wish.people else demographics_of(wish.people)
+        own = self._services.patient_numbers.identifying(numbers)
+        await self._registrar.protections.learn(own, marks_of_delivery(wish.people))
         try:
             did, is_new = await self._registrar.register(numbers, stated)
         except RegistrationError as error:

@@ -4,7 +4,8 @@ A forget first leaves a tombstone, which the other members and the folder of bac
 says that it was carried out. A backup from before lacks this row, so the tombstone is carried out again. Elsewhere it
 is not: a patient who has returned since keeps their new name.
 
-Objections to a file without a key, and their withdrawals, are tombstones too. They need no such row: the later wins.
+Objections to a file without a key and the EHR's protections are tombstones too, and so are their ends. They need no
+such row: the later wins.
 """
 
 import hmac
@@ -26,7 +27,7 @@ from node.member.context import MemberContext
 from node.member.followers import Follower
 from node.member.threads import in_thread
 from node.people.patient_names import Cause, PatientNames, SearchNote, SearchNotes, plain_number
-from node.people.protections import Protections
+from node.people.protections import Mark, Protections
 from node.people.tombstone_exchange import TombstoneExchange
 from node.people.unclaimed import Objection, Objections
 from node.vault.data_keys import DataKeys
@@ -40,15 +41,18 @@ _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
 _REPLAY = "replay"
 
-Subject = Literal["names", "log", "objection", "withdrawal"]
+Subject = Literal["names", "log", "objection", "withdrawal", "protection", "release"]
 """``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
-_OF_OBJECTIONS = ("objection", "withdrawal")
+_OF_OBJECTIONS, _OF_PROTECTIONS = ("objection", "withdrawal"), ("protection", "release")
 
 log = logging.getLogger("caretrace.custody")
 
 
 class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
-    """What was forgotten of whom, and when. ``did`` is empty without a key. Only an objection says ``by`` whom."""
+    """What was forgotten of whom, and when. ``did`` is empty without a key.
+
+    ``by`` says who has noted an objection, or which label or field has protected the patient.
+    """
 
     subject: Subject
     time_ms: int
@@ -104,9 +108,9 @@ class _Eraser:
         self._data = data
         self._secrets = encryption_secrets
         self._progress = data.data_keys.rows("forgot")
-        self._objections = Objections(data.data_keys)
+        self._objections, self._protections = Objections(data.data_keys), Protections(data.data_keys)
         self.newest_objection_ms = 0
-        """The time of the last objection or withdrawal that ``merge_objections`` has seen."""
+        """The time of the last objection or withdrawal that ``merge`` has seen."""
 
     def _ciphers(self) -> list[Aead]:
         # An older backup may lack the key of the names, or the current encryption key.
@@ -135,13 +139,28 @@ class _Eraser:
         return {
             name: tombstone
             for name, tombstone in opened.items()
-            if tombstone and tombstone.subject not in _OF_OBJECTIONS
+            if tombstone and tombstone.subject not in (*_OF_OBJECTIONS, *_OF_PROTECTIONS)
         }
 
-    def merge_objections(self, encrypted: Iterable[bytes]) -> list[Tombstone]:
-        """Make the stored objections agree with the tombstones. Return tombstones for those that have none yet."""
+    def merge(self, encrypted: Iterable[bytes]) -> list[Tombstone]:
+        """Make the stored objections and protections agree with the tombstones. Return those that are missing."""
+        opened = [*filter(None, map(self.open, encrypted))]
+        return self._merge_objections(opened) + self._merge_protections(opened)
+
+    def _merge_protections(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
+        lacking = self._protections.merge(
+            Mark(each.numbers[0], each.by, each.time_ms, each.subject == "protection")
+            for each in tombstones
+            if each.subject in _OF_PROTECTIONS
+        )
+        return [
+            Tombstone("protection" if each.is_set else "release", each.time_ms, b"", (each.number,), each.reason)
+            for each in lacking
+        ]
+
+    def _merge_objections(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
         found = {subject: list[Objection]() for subject in _OF_OBJECTIONS}
-        for each in filter(None, map(self.open, encrypted)):
+        for each in tombstones:
             if each.subject in found:
                 found[each.subject] += [Objection(number, Cause(each.time_ms, each.by, "")) for number in each.numbers]
                 self.newest_objection_ms = max(self.newest_objection_ms, each.time_ms)
@@ -154,7 +173,7 @@ class _Eraser:
         data, found = self._data, 0
         numbers = await in_thread(data.names.numbers_to_forget, tombstone.did, tombstone.numbers)
         if tombstone.subject == "names":
-            await in_thread(Protections(data.data_keys).note_forgotten, numbers)
+            await in_thread(self._protections.note_forgotten, numbers)
         if (progress := await in_thread(self._load, name)) is None:
             people = await in_thread(data.names.stored, numbers) if tombstone.subject == "names" else []
             await in_thread(self._keep, name, progress := _Progress("begun", tuple(people)))
@@ -227,7 +246,7 @@ class Forgetting(Follower[str]):
         self._eraser = _Eraser(data, context.custodian.encryption_secrets[:1])
         self._removing = trio.Lock()
         data.names.are_withheld = is_restored
-        self.exchange = TombstoneExchange(context, file, lambda each: bool(self._eraser.open(each)), self._replay_soon)
+        self.exchange = TombstoneExchange(context, file, lambda each: bool(self._eraser.open(each)), self.replay_soon)
 
     async def forget(self, subject: Subject, did: bytes, numbers: Sequence[str]) -> ForgetResult:
         """Forget something of a patient.
@@ -249,7 +268,7 @@ class Forgetting(Follower[str]):
                 are_notes_done = True
         finally:
             if not are_notes_done:
-                self._replay_soon()
+                self.replay_soon()
         return ForgetResult(found, kept_by, are_notes_done)
 
     async def note_objection(self, numbers: Sequence[str], by: str, *, is_withdrawn: bool) -> list[str]:
@@ -261,21 +280,21 @@ class Forgetting(Follower[str]):
         subject: Subject = "withdrawal" if is_withdrawn else "objection"
         try:
             async with self._removing:
-                made = await in_thread(self._merge_objections)
+                made = await in_thread(self._merge)
                 # The later one wins, also if the clock was set back.
                 time_ms = max(self._context.wall_ms(), self._eraser.newest_objection_ms + 1)
                 made += await in_thread(
                     self._store, [Tombstone(subject, time_ms, b"", (each,), by) for each in numbers]
                 )
-                await in_thread(self._merge_objections)
+                made += await in_thread(self._merge)
         except VaultError:
-            self._replay_soon()
+            self.replay_soon()
             raise
         return await self.exchange.announce(made)
 
-    def _merge_objections(self) -> list[bytes]:
-        """Carry out the objections and withdrawals among the tombstones. Return the tombstones that were missing."""
-        return self._store(self._eraser.merge_objections(self._file.of(self._context.member)))
+    def _merge(self) -> list[bytes]:
+        """Carry out the objections and protections among the tombstones. Return the tombstones that were missing."""
+        return self._store(self._eraser.merge(self._file.of(self._context.member)))
 
     def _store(self, tombstones: Iterable[Tombstone]) -> list[bytes]:
         encrypted = [*map(self._eraser.encrypt, tombstones)]
@@ -286,13 +305,14 @@ class Forgetting(Follower[str]):
         """Carry out a predecessor's tombstones in its backup, before that is taken in."""
         eraser = _Eraser(data, self._context.custodian.encryption_secrets)
         encrypted = await self.exchange.fetch(predecessor)
-        await in_thread(eraser.merge_objections, encrypted)
+        await in_thread(eraser.merge, encrypted)
         tombstones = await in_thread(eraser.unfinished, encrypted)
         for each in tombstones.items():
             await eraser.remove(*each)
         await eraser.clear_notes(tombstones)
 
-    def _replay_soon(self) -> None:
+    def replay_soon(self) -> None:
+        """Have the tombstones compared with the store."""
         self.want(_REPLAY)
 
     async def keys_due(self) -> Iterable[str]:
@@ -304,7 +324,7 @@ class Forgetting(Follower[str]):
         has_asked_all, failures = self.exchange.has_asked_all, dict[Subject, VaultError]()
         try:
             async with self._removing:
-                made = await in_thread(self._merge_objections)
+                made = await in_thread(self._merge)
                 encrypted = await in_thread(self._file.of, self._context.member)
                 tombstones = await in_thread(self._eraser.unfinished, encrypted)
                 for name, tombstone in [*tombstones.items()]:

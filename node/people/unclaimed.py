@@ -1,9 +1,10 @@
 """Registers patients who have no key, and stores their objections and the checks of their identity.
 
 Such a file is *unclaimed* until its patient comes to the desk with a key. The key that signs the registration can sign
-nothing else, and is destroyed after the commit (docs/spec/unclaimed.md).
+nothing else (docs/spec/unclaimed.md).
 """
 
+import hmac
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -25,7 +26,7 @@ from node.contracts.entries import CONSENTS, PEOPLE, AccessEntry, RecordEntry
 from node.contracts.people import began_without_key
 from node.contracts.protocol import version_in_force
 from node.contracts.signers import is_unclaimed
-from node.fhir.people import Demographics, traits_of
+from node.fhir.people import Demographics, plain_words, traits_of
 from node.member.context import MemberContext
 from node.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, why_refused
 from node.member.threads import in_thread
@@ -42,6 +43,7 @@ CHECK_LASTS_MS = 3_600_000
 EMERGENCY_WAIT_S = 2.5
 """The hospital that searches waits 3 s for the answer."""
 _PERIOD_S = 300
+_SEEDS = b"CARETRACE/registration/1"
 _PENDING = b"registration of "
 _IN_PLACE_OF = b"file in place of "
 
@@ -229,7 +231,7 @@ class Registrar:
             self._require_possible(person)
             if await in_thread(self.protections.policy_for, numbers) == "closed":
                 raise RegistrationError(PROTECTED, "the EHR protects this patient, so they get no file without a key")
-            seed = await in_thread(self._seed_for, numbers)
+            seed = await in_thread(self._seed_for, numbers, person)
         await self._commit(seed, timeout_s)
         async with self._changing:
             # Meanwhile, another request may have finished this, or the desk may have linked the patient's own key.
@@ -327,9 +329,10 @@ class Registrar:
         """Refuse a permit that an objection closes. After a claim, the patient reads, and so do those she chooses.
 
         Raises:
-            WithheldError: ``registration.objected``; or this home was restored, and may still lack an objection.
+            WithheldError: ``registration.objected``; or this home was restored, and may lack what closes the file.
         """
-        if self._names.are_withheld and began_without_key(self._context.state, record.patient):
+        may_be_closed = permit.consent == BY_TREATMENT or began_without_key(self._context.state, record.patient)
+        if self._names.are_withheld and may_be_closed:
             detail = "the custodian's node was restored, and is still fetching its patients' objections; ask again"
             raise WithheldError(VaultUnreachableError.code, detail)
         state, objection = self._context.state, await self._objection_to(record.patient)
@@ -391,13 +394,27 @@ class Registrar:
             detail = "a patient without a key needs a name and a birth date, or nobody could find or claim the file"
             raise RegistrationError("registration.incomplete", detail)
 
-    def _seed_for(self, numbers: Sequence[str]) -> bytes:
+    def _seed_for(self, numbers: Sequence[str], person: Demographics | None = None) -> bytes:
         """Return the key of a pending registration, or store a new one. It is on the disk before a call is sent."""
         names = [_PENDING + each.encode() for each in numbers if not each.startswith("|")]
-        seed = next(filter(None, map(self._data_keys.find_known, names)), None) or random(32)
+        seed = next(filter(None, map(self._data_keys.find_known, names)), None)
+        seed = seed or (self._derived_seed(numbers, person) if person else None) or random(32)
         for name in names:
             self._data_keys.keep_known(name, seed)
         return seed
+
+    def _derived_seed(self, numbers: Sequence[str], person: Demographics) -> bytes | None:
+        """Return the key that a restored home computes again, so that it finds a file that is newer than its backup.
+
+        Return None if that file has another number, or was claimed: the home may have lost that the claim was wrong.
+        """
+        number = next(each for each in numbers if not each.startswith("|"))
+        given = plain_words(person.given)[:1]
+        about = msgspec.json.encode((number.rpartition("|")[0], plain_number(number), person.birth_date, given))
+        seed = hmac.digest(self._data_keys.derived_key(_SEEDS), about, "sha256")
+        did, state = public_key_of(seed), self._context.state
+        is_free = PEOPLE.get(state, did) is None or (is_unclaimed(state, did) and not self._numbers.numbers_of(did))
+        return seed if is_free else None
 
     async def _commit(self, seed: bytes, timeout_s: float) -> None:
         context, custodian, did = self._context, self._context.custodian, public_key_of(seed)
@@ -417,7 +434,7 @@ class Registrar:
             raise RegistrationError(*refusal, is_passing=True)
 
     async def _link(self, did: bytes, numbers: Sequence[str], person: Demographics) -> None:
-        """Give a file the numbers that it lacks, and destroy the key of its registration. Each step can be repeated."""
+        """Give a file the numbers that it lacks, and remove the key of its registration. Each step can be repeated."""
         pending = await in_thread(self._pending, numbers)
         new = await in_thread(lambda: [each for each in numbers if self._numbers.owner(each) is None])
         if not (pending or new):

@@ -138,8 +138,7 @@ class Admissions:
         message, visit, former_visit = await in_thread(lambda: [*map(histories.key, texts)])
         if message in history.messages:
             return
-        if protections := history.current(subject.protections, notice.event_s):
-            await in_thread(self._registrar.protections.note, all_numbers, protections)
+        await self._registrar.protections.learn(all_numbers, history.current(subject.protections, notice.event_s))
         history.rename(former_visit, visit)
         if notice.event in MERGES:
             await self._merge(numbers[0], self._own(subject.merged, "MRG-1"), notice.event)
@@ -230,7 +229,7 @@ class Admissions:
             before, survivor = await self._owner([old]), await self._owner([number])
             if objection := await in_thread(self._registrar.objections.find, [old]):
                 await in_thread(self._registrar.objections.add, replace(objection, number=number))
-            await in_thread(self._registrar.protections.pass_on, old, number)
+            await self._registrar.protections.pass_on(old, number)
             if before and not survivor:
                 await self._link(before, number, old)
             elif survivor and not before and event != RENUMBERING:

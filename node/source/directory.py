@@ -8,6 +8,7 @@ import trio
 from node.fhir.people import birth_dates, demographics_of, distance
 from node.member.context import MemberContext
 from node.people.patient_names import PatientNames, Query
+from node.people.protections import marks_of_ehr
 from node.people.unclaimed import Registrar
 from node.source.births import find_by_birth
 from node.source.ehr import Ehr, EhrError
@@ -68,7 +69,8 @@ class Directory:
         Nothing is stored if the hospital knows one of the numbers, or must not register the patient.
         """
         numbers, stated, registrar = person.numbers(self._system), demographics_of(person.resources), self._registrar
-        registrar.protections.note_labels(numbers, person.resources)
+        # Each search reads the labels again, so the other members need not be told at once.
+        registrar.protections.note(numbers, marks_of_ehr(person.resources))
         is_closed = registrar.protections.policy_for(numbers) == "closed" or registrar.is_forgotten(numbers)
         if not numbers:
             log.warning("an emergency has missed a patient of the EHR who has no number of patient_number_system")

@@ -11,7 +11,7 @@ from node.fhir.file_formats import parse_resource
 from node.fhir.people import demographics_of
 from node.member.threads import in_thread
 from node.people.patient_names import PatientNumbers
-from node.people.protections import FORGOTTEN, PROTECTED
+from node.people.protections import FORGOTTEN, PROTECTED, marks_of_ehr
 from node.people.unclaimed import Registrar, RegistrationError
 from node.source.ehr import NAME, Ehr, name_of
 from node.source.intake import SYSTEM, Intake, Tally
@@ -86,7 +86,10 @@ class Exports:
         is_known = bool(await self._owner(first))
         if not is_known and (not registers or is_replaced(resource)):
             return ExportedFile(None, "patient.unknown", nothing)
-        if obstacle := await in_thread(self._mark, person, numbers, bool(stated), is_known):
+        # A Patient that was only remembered has no labels.
+        if (stated and len(person.ids) == 1) or "meta" in resource:
+            await self._registrar.protections.learn(numbers, marks_of_ehr(person.resources))
+        if obstacle := await in_thread(self._obstacle, numbers, is_known):
             return ExportedFile(None, obstacle, nothing)
         try:
             patient, is_new = await self._registrar.register(numbers, demographics_of([resource]))
@@ -143,15 +146,11 @@ class Exports:
                 await self._merges.separate(patient, [number])
             await in_thread(self._data_keys.forget_known, _PATIENT + name.encode())
 
-    def _mark(self, person: EhrPerson, numbers: Sequence[str], is_stated: bool, is_known: bool) -> str:
-        """Note a patient's labels. Return the code of the reason why an export must not register them, if any."""
-        protections = self._registrar.protections
-        # A Patient that was only remembered has no labels.
-        if (is_stated and len(person.ids) == 1) or "meta" in person.resources[0]:
-            protections.note_labels(numbers, person.resources)
+    def _obstacle(self, numbers: Sequence[str], is_known: bool) -> str:
+        """Return the code of the reason why an export must not register a patient, if any."""
         if self._registrar.is_forgotten(numbers):
             return FORGOTTEN
-        return "" if is_known or protections.policy_for(numbers) == "open" else PROTECTED
+        return "" if is_known or self._registrar.protections.policy_for(numbers) == "open" else PROTECTED
 
     async def _owner(self, person: EhrPerson) -> bytes | None:
         return await in_thread(lambda: next(filter(None, map(self._numbers.owner, person.numbers(self._system))), None))

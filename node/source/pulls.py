@@ -21,7 +21,7 @@ from node.fhir.file_formats import parse_resource
 from node.fhir.people import contained_in, references_of
 from node.member.context import MemberContext
 from node.member.threads import in_thread
-from node.people.protections import FORGOTTEN
+from node.people.protections import FORGOTTEN, marks_of_ehr
 from node.people.unclaimed import Registrar
 from node.records.filing_plan import FilingError
 from node.records.labels import LabelKeyError
@@ -111,7 +111,7 @@ class Pulls:
                 await self._note_labels(numbers, await ask(find_candidates, self._ehr, numbers))
 
     async def _note_labels(self, numbers: Sequence[str], person: EhrPerson) -> None:
-        await in_thread(self._registrar.protections.note_labels, numbers, person.resources)
+        await self._registrar.protections.learn(numbers, marks_of_ehr(person.resources))
 
     async def wanted(self, patient: bytes, *, with_demands: bool = True) -> dict[str, Since]:
         """Return the types that somebody may read, and this hospital may copy. See ``Occasions``."""

@@ -271,7 +271,7 @@ class MemberNode:
         self.key_boxes = KeyBoxes(self.context, KeyBoxStore(folder / "key_boxes.db", self.store))
         data = PatientData(self.data_keys, names, notes, self._forget_mail, self.own_log.forget)
         self.forgetting = Forgetting(context, TombstoneFile(folder), data, is_restored=(folder / "restored").exists())
-        self.tombstones = self.forgetting.exchange
+        self.tombstones, self.protections.on_change = self.forgetting.exchange, self.forgetting.replay_soon
         self.deposits.registrations.on_new_ids = partial(copy_to_new_ids, self.known, self.wholes)
         chain.followers.append(self.deposits.registrations)
 
@@ -292,7 +292,7 @@ class MemberNode:
         self.closures = Closures(self.context, self.data_keys, self.notices.of_misfiled_reads)
         self.link_notices = LinkNotices(self.context, self.data_keys, files)
         self._chain.followers.append(self.link_notices)
-        self.protections = Protections(self.data_keys)
+        self.protections = Protections(self.data_keys, wall_ms=self.context.wall_ms)
         self.clearance = Clearance(self.context, self.data_keys, self.closures, files, self.protections)
 
     @cached_property

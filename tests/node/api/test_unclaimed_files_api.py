@@ -1,5 +1,6 @@
 """Patients without a key at a node: registered once and on the first occasion, stopped by an objection, and claimed."""
 
+import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -155,6 +156,31 @@ async def test_a_node_that_is_killed_after_it_has_sent_the_call_makes_no_second_
     assert town.north.patient_numbers.owner(NUMBER) == did
 
 
+@pytest.mark.parametrize(
+    ("number", "person", "is_claimed", "is_same"),
+    [
+        ("urn:north|4712", Demographics("UNA Maria", "Berg", "1951-02-09"), False, True),
+        (NUMBER, Demographics("Ida", "Meyer", "1951-02-09"), False, False),
+        (NUMBER, UNA, True, False),
+    ],
+)
+async def test_a_restored_home_finds_an_unclaimed_file_of_the_same_person_that_is_newer_than_its_backup(
+    town: Town, number: str, person: Demographics, is_claimed: bool, is_same: bool
+) -> None:
+    await town.register("urn:north|1")
+    shutil.copytree(town.folder / "north", town.folder / "backup")
+    did = await town.register()
+    if is_claimed:
+        await town.check(did, NEW)
+        assert await town.sign(FinishRecovery(did, NEW.sealing_key), NEW, "north") == "ok"
+    town.north = town.nodes["north"] = MemberNode("north", town.folder / "backup", town.chain)
+    town.north.registrar.is_on = True
+
+    again = await town.register(number, person=person)
+
+    assert (again == did, town.north.patient_numbers.owner(number)) == (is_same, again)
+
+
 async def test_each_reason_against_a_registration_is_named(town: Town, tmp_path: Path) -> None:
     old = Town(tmp_path / "old", version=3)
     try:
@@ -198,6 +224,15 @@ async def test_the_route_takes_the_stored_name_or_a_patient_resource(town: Town)
     assert (first["new"], first["unclaimed"], again) == (True, True, first | {"new": False})
 
 
+async def test_a_delivered_label_protects_a_patient_until_an_ordinary_one_comes(town: Town) -> None:
+    async def deliver(*labels: str) -> Any:
+        person = UNA.resource() | {"meta": {"security": [{"code": each} for each in labels]}}
+        return await town.desk(FILES, json={"numbers": [NUMBER], "people": [person]})
+
+    assert [await deliver("VIP", "N"), await deliver()] == ["patient.protected"] * 2
+    assert (await deliver("N"))["new"]
+
+
 async def test_an_emergency_at_another_hospital_registers_the_patient_whom_it_finds_and_nobody_else(town: Town) -> None:
     await town.desk("/v1/patient-names", json=CARD)
     await town.desk("/v1/patient-names", json=CARD | {"number": "5", "given": "Otto", "family": "Weiß"})
@@ -223,9 +258,9 @@ async def test_a_hospital_that_cannot_register_in_time_counts_as_silent(town: To
     assert (len((await town.search())[0]), town.calls()) == (1, 1)
 
 
-async def test_the_discarded_key_signs_no_request(town: Town, monkeypatch: Any) -> None:
+async def test_the_key_of_a_registration_signs_no_request(town: Town, monkeypatch: Any) -> None:
     kept = Actor("a key that the hospital has kept")
-    monkeypatch.setattr("node.people.unclaimed.random", lambda _: kept.seed)
+    monkeypatch.setattr(town.north.registrar, "_seed_for", lambda *_: kept.seed)
     assert await town.register() == kept.key
 
     async with letting_people_in(services_of(town.north, town.chain), town.folder / "people.sock") as client:

@@ -1,5 +1,6 @@
 """A patient whom the EHR protects is registered and opened as the hospital decides, and a forgotten one not at all."""
 
+import shutil
 from itertools import count
 
 import pytest
@@ -11,6 +12,7 @@ from node.fhir.people import demographics_of
 from node.people.patient_names import Query
 from tests.support.ehr_town import ehr_town, with_gateway
 from tests.support.fhir_gateways import PIA
+from tests.support.logged_in import LABORATORY
 from tests.support.mock_ehr import SYSTEM, entry, patient
 from tests.support.small_ledger import Actor, service
 
@@ -106,6 +108,32 @@ async def test_an_older_message_ends_no_protection_and_the_survivor_of_a_merge_k
     await send(town, "A40", PID, "MRG|6000")
 
     assert await found(town) == []
+
+
+@pytest.mark.parametrize(("before", "after", "files"), [(END, PROTECT, 0), (PROTECT, END, 1)])
+async def test_a_protection_and_its_end_outlast_the_disk(town, tmp_path, before, after, files):
+    await send(town, "A08", PID, before)
+    shutil.copytree(town.north.folder, tmp_path / "backup")
+    await town.north.forgetting.step()
+    await send(town, "A08", PID, after)
+    await town.north.forgetting.step()
+
+    town.north.folder = tmp_path / "backup"
+    start(town)
+    for follower in (town.north.tombstones, town.north.forgetting):
+        await follower.step()
+
+    assert len(await found(town)) == files
+
+
+async def test_a_patient_that_comes_by_the_gateway_brings_her_label_and_her_death(town):
+    identifiers = [{"system": "urn:south", "value": "77"}, {"system": URI_SYSTEM, "value": encode_did(PIA.key)}]
+    person = labelled(patient("p1", "77")) | {"identifier": identifiers, "deceasedDateTime": "2026-03-04"}
+
+    await town.gateway.ask(LABORATORY, "POST", "/Patient", 201, json=person)
+
+    assert town.south.protections.policy_for(["urn:south|77"]) == "closed"
+    assert town.south.patient_search.names.by_did(PIA.key).person.death == "2026-03-04"
 
 
 @pytest.mark.parametrize(
