@@ -5,7 +5,7 @@ says that it was carried out. A backup from before lacks this row, so the tombst
 is not: a patient who has returned since keeps their new name.
 
 Objections to a file without a key and the EHR's protections are tombstones too, and so are their ends. They need no
-such row: the later wins.
+such row: the later wins. Nor does the note that another file may be the same person's, which only adds a restriction.
 """
 
 import hmac
@@ -21,11 +21,12 @@ from msgspec.structs import replace
 from nacl.exceptions import CryptoError
 from nacl.secret import Aead
 
-from caretrace.keys.did import encode_did
+from caretrace.keys.did import encode_did, parse_did
 from node.fhir.people import Demographics, distance
 from node.member.context import MemberContext
 from node.member.followers import Follower
 from node.member.threads import in_thread
+from node.people.other_files import OtherFiles
 from node.people.patient_names import Cause, PatientNames, SearchNote, SearchNotes, plain_number
 from node.people.protections import Mark, Protections
 from node.people.tombstone_exchange import TombstoneExchange
@@ -41,7 +42,7 @@ _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
 _REPLAY = "replay"
 
-Subject = Literal["names", "log", "objection", "withdrawal", "protection", "release"]
+Subject = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake"]
 """``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
 _OF_OBJECTIONS, _OF_PROTECTIONS = ("objection", "withdrawal"), ("protection", "release")
 
@@ -51,7 +52,8 @@ log = logging.getLogger("caretrace.custody")
 class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """What was forgotten of whom, and when. ``did`` is empty without a key.
 
-    ``by`` says who has noted an objection, or which label or field has protected the patient.
+    ``by`` says who has noted an objection, or which label or field has protected the patient. A ``namesake`` has the
+    other file's DID in place of a number.
     """
 
     subject: Subject
@@ -137,15 +139,18 @@ class _Eraser:
         if count := [*opened.values()].count(None):
             log.warning("%d tombstones do not open with the keys of this home, and are not carried out", count)
         return {
-            name: tombstone
-            for name, tombstone in opened.items()
-            if tombstone and tombstone.subject not in (*_OF_OBJECTIONS, *_OF_PROTECTIONS)
+            name: tombstone for name, tombstone in opened.items() if tombstone and tombstone.subject in ("names", "log")
         }
 
     def merge(self, encrypted: Iterable[bytes]) -> list[Tombstone]:
-        """Make the stored objections and protections agree with the tombstones. Return those that are missing."""
+        """Make objections, protections and namesakes agree with the tombstones. Return those that are missing."""
         opened = [*filter(None, map(self.open, encrypted))]
-        return self._merge_objections(opened) + self._merge_protections(opened)
+        return self._merge_objections(opened) + self._merge_protections(opened) + self._merge_namesakes(opened)
+
+    def _merge_namesakes(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
+        told = ((each.did, parse_did(each.numbers[0])) for each in tombstones if each.subject == "namesake")
+        lacking = OtherFiles(self._data.data_keys).merge_namesakes(told)
+        return [Tombstone("namesake", 0, did, (encode_did(other),)) for did, other in lacking]
 
     def _merge_protections(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
         lacking = self._protections.merge(
@@ -293,7 +298,7 @@ class Forgetting(Follower[str]):
         return await self.exchange.announce(made)
 
     def _merge(self) -> list[bytes]:
-        """Carry out the objections and protections among the tombstones. Return the tombstones that were missing."""
+        """Carry out the tombstones that need no row. Return the tombstones that were missing."""
         return self._store(self._eraser.merge(self._file.of(self._context.member)))
 
     def _store(self, tombstones: Iterable[Tombstone]) -> list[bytes]:

@@ -53,7 +53,11 @@ NAMESAKES_SERVICE: PeerService[NamesakeRequest, NamesakeAnswer | None] = PeerSer
 
 
 class Namesakes(Follower[bytes]):
-    """Compares the files without a key that emergencies have found, and answers other hospitals about theirs."""
+    """Compares the files without a key that emergencies have found, and answers other hospitals about theirs.
+
+    Attributes:
+        on_found: called after a hospital has named a file that fits.
+    """
 
     name = "namesakes"
 
@@ -65,6 +69,7 @@ class Namesakes(Follower[bytes]):
         self._files = files
         self._search = search
         self._tell = tell
+        self.on_found: Callable[[], None] = lambda: None
         search.on_emergency = self.on_emergency
 
     async def on_emergency(self, query: Query, practitioner: bytes, found: Sequence[Match]) -> None:
@@ -113,6 +118,8 @@ class Namesakes(Follower[bytes]):
             files = None if member in silent else await self._ask(member, request)
             if files is not None:
                 await in_thread(self._files.change, patient, partial(_with_answer, member, {*files} - {patient}))
+            if files:
+                self.on_found()
             return files is not None
 
         left = frozenset(await unfinished_of(search.members & members, ask))

@@ -3,7 +3,8 @@
 ``node.people.namesakes`` learns of files that may be the same person's, and ``node.people.links`` of those that are.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from threading import Lock
 from typing import Annotated, NamedTuple
@@ -16,6 +17,7 @@ from node.contracts.entries import CONSENTS, PEOPLE, Patient
 from node.contracts.people import LINKS
 from node.people.patient_names import Cause, Query
 from node.vault.data_keys import DataKeys
+from node.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.views.rendering import chain
 
 
@@ -131,6 +133,15 @@ class OtherFiles:
             return msgspec.structs.replace(known, namesakes=namesakes, moved=(*known.moved, *moved))
 
         self.change(patient, added)
+
+    def merge_namesakes(self, told: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """Store pairs of a file and its namesake. Return the stored pairs that are not among them."""
+        given, stored = {*told}, {(did, other) for did, known in self.all() for other in known.namesakes}
+        for did, other in sorted(given - stored):
+            # A damaged row keeps its file closed, and must not cost the others their namesakes.
+            with suppress(RowDamagedError, DataKeyDamagedError):
+                self.add_source(did, other)
+        return sorted(stored - given)
 
     def linked(self, state: StateReader, patient: bytes) -> tuple[list[bytes], list[ProvenLink]]:
         """Return a file and then all that active links join with it, directly or not; and these links."""

@@ -271,7 +271,8 @@ class MemberNode:
         self.key_boxes = KeyBoxes(self.context, KeyBoxStore(folder / "key_boxes.db", self.store))
         data = PatientData(self.data_keys, names, notes, self._forget_mail, self.own_log.forget)
         self.forgetting = Forgetting(context, TombstoneFile(folder), data, is_restored=(folder / "restored").exists())
-        self.tombstones, self.protections.on_change = self.forgetting.exchange, self.forgetting.replay_soon
+        self.tombstones = self.forgetting.exchange
+        self.protections.on_change = self.namesakes.on_found = self.forgetting.replay_soon
         self.deposits.registrations.on_new_ids = partial(copy_to_new_ids, self.known, self.wholes)
         chain.followers.append(self.deposits.registrations)
 

@@ -1,5 +1,6 @@
 """One person with several files: the exclusions in one of them apply to the others (docs/adr/0079)."""
 
+import shutil
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -133,6 +134,21 @@ async def test_a_topic_that_is_private_in_emergencies_stays_closed_in_a_file_wit
     town.claim()
     town.south = town.start("south")
     assert await town.reads(town.hiv) == [IN_DOUBT], "neither a claim nor a restart opens it"
+
+
+async def test_it_stays_closed_in_a_home_that_is_restored_from_before_the_search(town: Town) -> None:
+    await town.keep_private()
+    await town.south.forgetting.step()
+    shutil.copytree(town.folder / "south", town.folder / "backup" / "south")
+    await town.search()
+    await town.south.forgetting.step()
+
+    town.folder /= "backup"
+    town.south = town.start("south")
+    for follower in (town.south.tombstones, town.south.forgetting):
+        await follower.step()
+
+    assert await town.reads(town.hiv, town.allergy) == [IN_DOUBT, "ok"]
 
 
 async def test_exclusions_apply_as_they_are_now_and_only_as_far_as_they_reach(town: Town) -> None:
