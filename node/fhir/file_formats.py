@@ -394,11 +394,16 @@ def _is_file(element: _Element) -> bool:
 
 
 def _person(document: _Element) -> dict[str, Any]:
-    """Return the name and the date of birth of a document's patient."""
+    """Return the name, the date of birth and the death of a document's patient."""
     path = "recordTarget/patientRole/patient"
     given, family = ([each.text for each in document.at(f"{path}/name/{part}")] for part in ("given", "family"))
     born = [date_of(each.attributes.get("value", "")) for each in document.at(f"{path}/birthTime")]
-    return {"name": [{"given": given, "family": " ".join(family)}], "birthDate": "".join(born[:1])}
+    died, stated = (
+        "".join(each.attributes.get("value", "") for each in document.at(f"{path}/{name}"))
+        for name in ("deceasedTime", "deceasedInd")
+    )
+    person = {"name": [{"given": given, "family": " ".join(family)}], "birthDate": "".join(born[:1])}
+    return person | death_of(died, has_died=stated == "true")
 
 
 def _number(element: _Element) -> dict[str, str]:
@@ -427,6 +432,11 @@ def date_of(time: str) -> str:
     """Return a time of HL7 or DICOM (``20240502101500+0200``, ``2019``) as a date of FHIR."""
     digits = time[:8]
     return "-".join(filter(None, (digits[:4], digits[4:6], digits[6:8]))) if digits.isdecimal() else ""
+
+
+def death_of(time: str, *, has_died: bool) -> dict[str, Any]:
+    """Return a Patient's element for a death. "Alive" is left out: an older letter must not take a death back."""
+    return {"deceasedDateTime": day} if (day := date_of(time)) else {"deceasedBoolean": True} if has_died else {}
 
 
 # --- Large resources --------------------------------------------------------------------------------------------------

@@ -11,7 +11,7 @@ from typing import Any
 
 import hl7
 
-from node.fhir.file_formats import ELEMENTS_MAX, GZIP, LOCAL_SYSTEM, PARTIAL, date_of
+from node.fhir.file_formats import ELEMENTS_MAX, GZIP, LOCAL_SYSTEM, PARTIAL, date_of, death_of
 from node.fhir.file_text import PDF, ZIP, from_base64
 
 Json = dict[str, Any]
@@ -139,6 +139,7 @@ class Message:
             "identifier": [{"system": self._system(parts[3]), "value": parts[0]} for parts in numbers],
             "name": [{"family": parts[0], "given": [parts[1]]} for parts in self._field(segment, 5)],
             "birthDate": date_of(self._value(segment, 7)),
+            **death_of(self._value(segment, 29), has_died=self._value(segment, 30).upper() == "Y"),
         }
 
     def _system(self, authority: str) -> str:

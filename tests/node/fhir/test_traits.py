@@ -4,7 +4,9 @@ from typing import Any
 
 import pytest
 
-from node.fhir.people import trait_elements, traits_of
+from node.fhir.file_formats import resource_in_xml
+from node.fhir.hl7v2 import Message
+from node.fhir.people import demographics_of, trait_elements, traits_of
 
 
 def named(given: str, family: str = "Berg") -> Any:
@@ -72,3 +74,30 @@ def test_twins_without_given_names_differ_by_their_order_of_birth() -> None:
 
     assert traits_of([trait_elements(first)]).differences(traits_of([trait_elements(second)])) == ["birth order"]
     assert traits_of([first]).differences(traits_of([{"birthDate": "2026-12-01"}])) == []
+
+
+def in_message(death: str) -> Any:
+    return Message(f"MSH|^~\\&|EHR|N|CT|N|20261201||ADT^A03|1|P|2.5\rPID|1||4711{'|' * 26}{death}").patients()[0]
+
+
+def in_letter(death: str) -> Any:
+    spaces = 'xmlns="urn:hl7-org:v3" xmlns:sdtc="urn:hl7-org:sdtc"'
+    target = f"<recordTarget><patientRole><patient>{death}</patient></patientRole></recordTarget>"
+    return resource_in_xml(f"<ClinicalDocument {spaces}>{target}</ClinicalDocument>".encode())["contained"][0]
+
+
+@pytest.mark.parametrize(
+    ("person", "death"),
+    [
+        ({"deceasedDateTime": "2026-03-04T05:00:00Z"}, "2026-03-04"),
+        ({"deceasedBoolean": True}, "yes"),
+        (in_message("202603040500|Y"), "2026-03-04"),
+        (in_message("|y"), "yes"),
+        (in_message("|N"), ""),
+        (in_letter('<sdtc:deceasedInd value="true"/><sdtc:deceasedTime value="20260304"/>'), "2026-03-04"),
+        (in_letter('<sdtc:deceasedInd value="true"/>'), "yes"),
+        (in_letter('<sdtc:deceasedInd value="false"/>'), ""),
+    ],
+)
+def test_a_death_in_a_file_is_among_what_the_node_is_told(person: Any, death: str) -> None:
+    assert demographics_of([trait_elements(person)]).death == death
