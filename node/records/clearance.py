@@ -51,6 +51,7 @@ log = logging.getLogger("caretrace.custody")
 DENIED = "consent.denied"
 MISFILED = "record.misfiled"
 FROZEN = "file.frozen"
+DAMAGED = "record.damaged"
 IN_DOUBT = "record.in_doubt"
 SILENT = frozenset({DENIED, MISFILED})
 """The refusals that an answer need not mention. After any other, it is incomplete."""
@@ -244,6 +245,14 @@ class Clearance:
         except _DAMAGE:
             return True
 
+    def why_file_closed(self, patient: bytes) -> str:
+        """Return the code of a freeze or of damage that closes all of this member's records of a file. This blocks."""
+        try:
+            frozen_by = self._of_file(patient).frozen_by
+        except _DAMAGE:
+            return DAMAGED
+        return FROZEN if self._is_frozen(frozen_by, patient, self._context.member) else ""
+
     def _of_file(self, patient: bytes) -> _FileFacts:
         state = self._context.state
         numbers, is_keyless = self._numbers.numbers_of(patient), is_unclaimed(state, patient)
@@ -265,7 +274,7 @@ class Clearance:
             closed = self._why_closed(record, entry, file)
         except _DAMAGE as error:
             log.error("record %s stays closed, because its restrictions cannot be read: %s", record.hex(), error)
-            file, closed = _OPEN_FILE, "record.damaged"
+            file, closed = _OPEN_FILE, DAMAGED
         known = known or replace(load_known(state, record, entry), marks=marks_in(entry.tags))
         return RecordClearance(
             record=record,
@@ -278,15 +287,19 @@ class Clearance:
         )
 
     def _why_closed(self, record: bytes, entry: RecordEntry, file: _FileFacts) -> str:
-        state = self._context.state
         if self.closures.is_misfiled(record) or self._has_moved(record):
             return MISFILED
-        # Attack: a member that has added one record to a file closes those of all other hospitals.
-        for member in file.frozen_by:
-            is_holder = any(are_one(member, each, state) for each in (entry.custodian, self._context.member))
-            if is_holder or freezes_all(state, member, entry.patient):
-                return FROZEN
+        if self._is_frozen(file.frozen_by, entry.patient, entry.custodian):
+            return FROZEN
         return "registration.objected" if file.is_objected else ""
+
+    def _is_frozen(self, frozen_by: Iterable[str], patient: bytes, custodian: str) -> bool:
+        """Attack: a member that has added one record to a file closes those of all other hospitals."""
+        state, holders = self._context.state, (custodian, self._context.member)
+        return any(
+            any(are_one(member, each, state) for each in holders) or freezes_all(state, member, patient)
+            for member in frozen_by
+        )
 
     def _has_moved(self, record: bytes) -> bool:
         """Tell whether a version has left with a number. Releases before 0.7.0 stored no closure for that."""

@@ -15,6 +15,7 @@ from node.contracts.record_state import load_versions
 from node.contracts.signers import is_removed
 from node.contracts.study import hospital_of, plan_of
 from node.contracts.study_export import LINE_VALID_MS, line_ms
+from node.fhir.people import Demographics
 from node.member.context import MemberContext
 from node.records.labels import CHAIN_LENGTH_MAX
 from node.research.criteria import age_band, facts_of, meets
@@ -75,10 +76,12 @@ class ExportParts:
             if locked and is_full:
                 return Part(nonce, after, locked[-1].pseudonym, tuple(locked), _shared(names) + gap_names(gaps))
             if self.is_released(state, study_id, study, patient):
-                one, deidentifier, count = self._locked(state, study_id, study, patient)
+                cause = self._records.gap_cause(patient.did)
+                one, deidentifier, count = self._locked(state, study_id, study, patient, is_closed=bool(cause))
                 locked.append(one)
-                lost = RecordGap(member=self._context.member, cause="lost", types=[])
-                gaps.append([*patient.gaps, lost] if deidentifier.left_out[_DAMAGED] else patient.gaps)
+                cause = cause or ("lost" if deidentifier.left_out[_DAMAGED] else "")
+                own = RecordGap(member=self._context.member, cause=cause, types=[])
+                gaps.append([*patient.gaps, own] if cause else patient.gaps)
                 names.update(deidentifier.names)
                 records, size_bytes = records + 1 + count, size_bytes + 512 + len(one.locked)
         return Part(nonce, after, None, tuple(locked), _shared(names) + gap_names(gaps))
@@ -90,10 +93,12 @@ class ExportParts:
         return has_line and hospital_of(state, patient.did) == patient.hospital
 
     def _locked(
-        self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient
+        self, state: StateReader, study_id: bytes, study: StudyEntry, patient: ExportedPatient, *, is_closed: bool
     ) -> tuple[LockedViews, Deidentifier, int]:
         plan = plan_of(state, study_id, study)
         deidentifier, person = self._records.deidentifier(patient.did, patient.secret, plan.dates)
+        # The wrong person may have claimed the file, so age and sex may be those of somebody who has agreed to nothing.
+        person = Demographics() if is_closed else person
         views = self._views(state, study_id, study, patient, deidentifier)
         band = age_band(person.birth_date, day_of(study.time_ms // 1000).year)
         facts = facts_of(person.sex, views) if plan.include else set()

@@ -17,7 +17,7 @@ from node.fhir.people import Demographics
 from node.member.context import MemberContext
 from node.member.custodian import WithheldError
 from node.people.patient_names import PatientNames
-from node.records.clearance import Clearance
+from node.records.clearance import FROZEN, Clearance
 from node.records.held_records import HeldRecords, KeptRecord
 from node.research.deidentify import (
     RECORD_BYTES_MAX,
@@ -62,6 +62,11 @@ class StudyRecords:
         known = self._names.by_did(patient)
         numbers, person = (known.numbers, known.person) if known else ((), Demographics())
         return Deidentifier(secret, dates, day_of(self._context.now_s()), numbers, local, person.birth_date), person
+
+    def gap_cause(self, patient: bytes) -> str:
+        """Return why none of a file is given, as the cause of a gap; empty if the patient's rules decide."""
+        code = self._clearance.why_file_closed(patient)
+        return "identity" if code == FROZEN else "lost" if code else ""
 
     def kept(self, record: bytes) -> KeptRecord | None:
         """Look a record up once, for ``is_given`` and ``source``. They do that themselves if they do not get it."""
