@@ -231,15 +231,14 @@ def test_a_custodian_copies_from_its_ehr_first_and_names_what_it_lacks_also_if_t
 
 
 def test_a_frozen_file_is_a_gap_and_gives_no_age(own):
-    named = f"--given Ada --family Berg --born 1.2.1950 --patient {encode_did(own.patients[0].key)}"
-    for command in (f"name 7 {named}", "freeze 7 --reason doubt"):
-        own.network.ask("patient", *command.split(), "--node", "north")
+    own.network.ask("patient", "freeze", encode_did(own.patients[0].key), "--reason", "in doubt", "--node", "north")
 
     answer = own.begin().export()
 
     assert answer["incomplete"] == [{"member": "north", "cause": "identity", "types": [], "patients": 1}]
     with_results = {row["patient"] for row in own.rows("Observation")}
-    assert [row["age"] for row in own.rows("Patient") if row["patient"] not in with_results] == [""]
+    ages = {(row["patient"] in with_results, bool(row["age"])) for row in own.rows("Patient")}
+    assert ages == {(True, True), (False, False)}
 
 
 def test_a_private_topic_keeps_back_codes_without_names(own, tmp_path):
