@@ -318,3 +318,16 @@ async def test_a_gateway_whose_node_is_down_says_so_for_every_request(tmp_path: 
     assert [answer.status_code for answer in answers] == [503] * 3
     assert all(answer.headers["retry-after"] for answer in answers)
     assert live.status_code == 200
+
+
+async def test_a_gateway_is_not_ready_from_the_moment_at_which_its_node_is_gone(
+    south: Hospital, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def gone(*_: object, **__: object) -> None:
+        raise ProblemError(503, "node.not_reachable", "the node does not answer")
+
+    before = await south.client.get(f"{URL}/readyz")
+    monkeypatch.setattr(Connections, "exchange", gone)
+    after = await south.client.get(f"{URL}/readyz")
+
+    assert (before.status_code, after.status_code) == (200, 503)

@@ -88,6 +88,13 @@ async def test_a_node_alone_says_that_it_waits_and_how_many_it_lacks(tmp_path: P
     assert status["membership"] == "validator"
 
 
+async def test_a_disk_that_hangs_is_the_first_reason_why_a_node_is_not_ready(tmp_path: Path) -> None:
+    async with node_status_of_west(tmp_path, make_genesis()) as node_status:
+        node_status._parts.disk_proof._waiting_since_s = trio.current_time() - 12
+
+        assert node_status.why_not_ready()[0].startswith(f"the disk of {tmp_path / 'data'} has not answered for 1")
+
+
 async def test_with_a_quorum_it_is_ready_and_shows_whom_it_hears(tmp_path: Path) -> None:
     genesis = make_genesis()
     others = [WiredNode(name, genesis, tmp_path / name) for name in ("east", "north")]
