@@ -1,15 +1,18 @@
 """``caretrace backup``, ``restore`` and ``vault adopt``: prepares for the day on which a node's disk fails."""
 
 import os
+import re
 import shlex
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
+import msgspec
 from pyrage.x25519 import Identity
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
@@ -23,6 +26,7 @@ from cli.passphrases import Passphrases
 from cli.progress import Progress
 from cli.session import home_of
 from cli.times import AGO
+from node.backup import mirror
 from node.backup.archive import create_key, load_key, parse_recipient
 from node.backup.backups import TIME_FORMAT, CreatedBackup, RestoredHome, open_records, restore_file
 from node.backup.backups import adopt as adopt_set
@@ -30,10 +34,14 @@ from node.backup.backups import create as create_set
 from node.backup.backups import restore as restore_set
 from node.backup.backups import verify as verify_sets
 from node.backup.sets import BackupError, Backups, restored_file, write_note
-from node.config import Config, Home, load_config
+from node.config import BucketSettings, Config, ConfigError, Home, load_config
+from node.vault.errors import VaultError
 from node.vault.folder import BlobFolder, Folder
 from node.vault.mounts import mounts_of
 from node.vault.vault import Vault
+
+if TYPE_CHECKING:
+    from node.vault.bucket import Bucket
 
 # --- Backups and restoration ------------------------------------------------------------------------------------------
 
@@ -81,9 +89,16 @@ def key(file: Path, show: bool, passphrases: Passphrases, no_passphrase: bool) -
 @click.option("--keep", "oldest_s", type=AGO, default="28d", show_default=True, help="Remove older backups.")
 @click.option("--make-room", is_flag=True, help="If the disk is full, remove the oldest backups, but never the newest.")
 @click.option("--thin", is_flag=True, help="Keep only one backup an hour after an hour, and one a day after a day.")
+@click.option("--upload", is_flag=True, help="Then copy FOLDER to the bucket of the setting backup_bucket.")
 @click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
 def create(
-    folder: Path, recipients: tuple[str, ...], oldest_s: int, make_room: bool, thin: bool, home: Path | None
+    folder: Path,
+    recipients: tuple[str, ...],
+    oldest_s: int,
+    make_room: bool,
+    thin: bool,
+    upload: bool,
+    home: Path | None,
 ) -> Answer:
     """Back up a running or stopped node.
 
@@ -96,9 +111,13 @@ def create(
     """
     place = home_of(home)
     config = load_config(place, os.environ)
+    if upload and not config.backup_bucket:
+        raise usage_error(f"--upload requires the setting backup_bucket in {place.config_file}")
     now = datetime.now(UTC)
     try:
         made = _create(place, config, folder, recipients, now, oldest_s, make_room=make_room, thin=thin)
+        if upload:
+            _upload(place, config.backup_bucket, folder)
     except Exception as error:
         _note_attempt(place, None, getattr(error, "code", "system.error"))
         raise
@@ -156,6 +175,56 @@ def _create(
                     error.code, str(error), hint="free some space there, or use another disk"
                 ) from None
             raise
+
+
+def _upload(home: Home, settings: str | BucketSettings, folder: Path) -> None:
+    table = BucketSettings(url=settings) if isinstance(settings, str) else settings
+    with (
+        _bucket(home, table, "backup_bucket.") as bucket,
+        Progress("sent", "files") as progress,
+        as_owner_of_backups(home.path, folder),
+    ):
+        mirror.upload(Backups(folder), bucket, progress.tell)
+
+
+@contextmanager
+def _bucket(home: Home, settings: BucketSettings, prefix: str) -> Iterator["Bucket"]:
+    """Open a bucket of backups. Errors name its settings with ``prefix``, in place of those of the vault."""
+    try:
+        yield import_module("node.runtime.vaults").open_bucket(home, settings, os.environ)
+    except (ConfigError, VaultError) as error:
+        detail = re.sub(r"\bvault\.(?=url|endpoint|credentials|ca\b)", prefix, str(error))
+        raise BackupError("backup.bucket", f"{settings.url}: {detail.replace('vault is', 'bucket is')}") from None
+
+
+@backup.command(
+    "download",
+    example="caretrace backup download s3://backups/north /backup/north --endpoint https://objects.north.example",
+)
+@click.argument("url", metavar="s3://BUCKET/PREFIX")
+@click.argument("folder", metavar="FOLDER", type=FOLDER)
+@click.option("--endpoint", metavar="URL", help="Address of the object store.  [AWS_ENDPOINT_URL, or Amazon]")
+@click.option("--region", metavar="NAME", help="Region of the bucket.  [us-east-1]")
+@click.option("--credentials", metavar="FILE", type=FILE, help="TOML file with access_key_id and secret_access_key.")
+@click.option("--ca", metavar="FILE", type=FILE, help="Certificate of the store's private authority.")
+def download(folder: Path, **options: str | Path | None) -> Answer:
+    """Fetch the backups in a bucket into a folder, to verify or restore them.
+
+    Without --credentials, the command reads AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. If it is interrupted, run it
+    again. After a lost disk, choose the node's backup_folder, so that the node can continue these backups.
+    """
+    try:
+        settings = msgspec.convert({name: str(value) for name, value in options.items() if value}, BucketSettings)
+    except msgspec.ValidationError:
+        example = "s3://backups/north FOLDER --endpoint https://objects.north.example:9000 --region eu-central-1"
+        raise usage_error("the bucket, --endpoint or --region is invalid", example) from None
+    if Home(folder).config_file.exists():
+        raise usage_error(f"{folder} is the home of a node", "a folder for backups alone")
+    backups = Backups(folder)
+    with _bucket(Home(Path.cwd()), settings, "--") as bucket, Progress("fetched", "files") as progress:
+        fetched = mirror.download(bucket, backups, progress.tell)
+    fields = {"folder": str(folder), "newest": backups.newest(), "backups": len(backups.names()), "fetched": fetched}
+    return Answer(fields, f"{facts(fields.items())}\n\nCheck them: caretrace backup verify {shlex.quote(str(folder))}")
 
 
 @backup.command(

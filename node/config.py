@@ -240,6 +240,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     ``log_sources`` are the systems that report to the hospital's own access log. The node deletes a month of that log
     after ``log_years``.
     With ``backup_folder``, the node makes a backup every ``backup_minutes``, sealed to the public keys ``backup_to``.
+    It then copies that folder to ``backup_bucket``, if there is one.
     ``patient_number_system`` is the FHIR system of the patients' numbers that people type. Beside a number of this
     system, others do not identify a patient. If ``patient_identifier_systems`` names systems, only these and that one
     ever do. ``register_without_key`` lets the node register patients who have no key.
@@ -294,6 +295,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     backup_to: tuple[Annotated[str, msgspec.Meta(pattern=r"\Aage1[0-9a-z]{58}\Z")], ...] = ()
     backup_minutes: Annotated[int, msgspec.Meta(ge=1, le=1440)] = 5
     backup_days: Annotated[int, msgspec.Meta(ge=1, le=365)] = 28
+    backup_bucket: Annotated[str, msgspec.Meta(pattern=rf"\A\Z|{_BUCKET}")] | BucketSettings = ""
     draft_protocol: bool = False
     log_level: Literal["debug", "info", "warning", "error"] = "info"
     log_format: Literal["text", "json"] = "text"
@@ -488,6 +490,7 @@ _FORMS = {
     "vault.url": "s3://BUCKET or s3://BUCKET/PREFIX",
     "vault.endpoint": "an address without a path or a final slash, such as https://objects.example:9000",
     "vault.region": "a region in small letters, such as eu-central-1",
+    "backup_bucket": "s3://BUCKET or s3://BUCKET/PREFIX",
     "gateway.url": "an address with a host in small letters and no final slash, such as https://fhir.north.example",
     "gateway.issuer": "the provider's address, such as https://login.north.example",
 }
@@ -529,8 +532,8 @@ def parse_config(data: bytes, environment: Mapping[str, str], source: str = "con
     except msgspec.ValidationError as error:
         rule, _, place = str(error).partition(" - at `")
         field = place.rpartition("$.")[2].partition("`")[0].partition("[")[0] or None
-        if "matching regex" in rule and field in _FORMS:
-            rule = f"write {_FORMS[field]}"
+        if "matching regex" in rule and (form := _FORMS.get((field or "").replace("backup_bucket.", "vault."))):
+            rule = f"write {form}"
         elif rule.startswith("Invalid enum value") and field == "gateway.preset":
             rule = "write entra, adfs or keycloak, or leave it out for any other provider"
         where = f"{ENVIRONMENT_PREFIX}{field.upper()}" if field in overrides and field else source
@@ -542,6 +545,9 @@ def parse_config(data: bytes, environment: Mapping[str, str], source: str = "con
     _check_login_request(config.gateway, source)
     if config.backup_folder and not config.backup_to:
         raise ConfigError("config.invalid", f"{source}: backup_to: write {_FORMS['backup_to']}", "backup_to")
+    if config.backup_bucket and not config.backup_folder:
+        detail = f"{source}: backup_folder: name a folder in which the node makes the backups for backup_bucket"
+        raise ConfigError("config.invalid", detail, "backup_folder")
     _check_mail(config.mail, source)
     _check_source(config, source)
     _check_log_sources(config.log_sources, source)

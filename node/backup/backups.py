@@ -12,7 +12,7 @@ from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
-from itertools import groupby
+from itertools import groupby, takewhile
 from pathlib import Path
 from secrets import token_hex
 from tempfile import TemporaryDirectory
@@ -63,7 +63,7 @@ from node.vault.store import Store
 from node.vault.store_files import StoreFiles, StorePlace, count_rows, has_row, is_unused
 from node.vault.tombstones import FILE as TOMBSTONES
 from node.vault.tombstones import TombstoneFile
-from node.vault.vault import Vault
+from node.vault.vault import Vault, without_checksums
 from storage.files import make_folder, note_lost_votes, rename_durably
 from storage.sqlite import damage_of
 
@@ -200,7 +200,7 @@ def _check_mounted(home: Home, config: Config) -> None:
 
 def _check_whose(backups: Backups, member: str, chain_id: bytes) -> None:
     if backups.names():
-        before = backups.load(backups.newest())
+        before = backups.outline(backups.newest())
         if (before.member, before.chain_id) != (member, chain_id.hex()):
             detail = f"{backups.folder} has the backups of {before.member}, of network {before.chain_id[:16]}"
             raise BackupError("backup.other_home", detail)
@@ -235,11 +235,11 @@ def _copy_vault(
     folder = BlobFolder(Folder.of_others(path))
     keyed = _key_files(place)
     source, target = Vault(folder), Vault(Folder(backups.folder / "vault"))
-    names = folder.names()
-    blobs: dict[str, int] = {}
+    names, saved = folder.lengths(), BlobFolder(Folder.of_others(backups.folder / "vault")).lengths()
+    blobs = {name: without_checksums(length) for name, length in names.items() if saved.get(name) == length}
     damaged: dict[str, str] = {}
     copied = 0
-    for count, name in enumerate(names, 1):
+    for count, name in enumerate(sorted(names.keys() - blobs.keys()), len(blobs) + 1):
         blob = bytes.fromhex(name)
         try:
             size_bytes, before = source.size_bytes(blob), target.find_size_bytes(blob) or 0
@@ -257,11 +257,11 @@ def _copy_vault(
         progress(count, len(names))
     # Count only keys that are still there: the others were erased meanwhile.
     records = len(keyed & _key_files(place))
-    if store:
+    large = store.records - store.blobs if store else 0
+    if store and records + large > len(names):
         with closing(StoreFiles(place, writable=False)) as files:
-            records += min(
-                store.records - store.blobs, count_rows(files.reader, RECORD) - count_rows(files.reader, BLOB)
-            )
+            large = min(large, count_rows(files.reader, RECORD) - count_rows(files.reader, BLOB))
+    records += large
     if (lost := records - len(names)) > 0:
         damaged[f"{lost} of {records + (store.blobs if store else 0)} records"] = (
             "there is a data key but no ciphertext"
@@ -310,12 +310,15 @@ def _expire(backups: Backups, oldest: str, newest: str, surplus: Container[str] 
     expired = tuple(name for name in _dispensable(backups, newest) if name < oldest or name in surplus)
     for name in expired:
         backups.remove(name)
-    kept = {blob for name in backups.names() for blob in backups.load(name).blobs}
-    folder = Folder(backups.folder / "vault")
-    for blob in set(backups.blobs()) - kept:
+    outlines = [backups.outline(name) for name in reversed(backups.names())]
+    unneeded, folder = set(backups.blobs()), Folder(backups.folder / "vault")
+    # Usually the newest set needs them all.
+    for outline in takewhile(lambda _: unneeded, outlines):
+        unneeded -= outline.blob_names()
+    for blob in unneeded:
         folder.remove(blob)
     remove_unneeded_months(backups)
-    remove_unneeded_store_files(backups)
+    remove_unneeded_store_files(backups, outlines)
     return expired
 
 

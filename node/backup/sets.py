@@ -20,7 +20,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from hashlib import file_digest
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Literal, TypeVar
 
 import msgspec
 
@@ -32,6 +32,8 @@ from node.vault.rows import SEGMENTS
 from node.vault.vault import Vault
 from storage.files import make_folder
 
+T = TypeVar("T")
+
 DATA_KEYS, TRADE, OWN_LOG = "datakeys", "trade", "own_log"
 """Folders in the sealed part of a set."""
 LOG_PREFIX = "own_log."
@@ -41,6 +43,7 @@ OLD_KEY_FILE = "encryption.pub"
 SET_NAME = re.compile(r"\A[0-9]{8}T[0-9]{6}Z\Z")
 _FILE_OF_SET = re.compile(r"\A\.?([0-9]{8}T[0-9]{6}Z)\.")
 """Matches the files of a set, and a file that was not written completely."""
+_BLOB_IN_JSON = re.compile("[0-9a-f]{32}")
 
 _Digest = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{64}\Z")]
 _Blob = Annotated[str, msgspec.Meta(pattern=r"\A[0-9a-f]{32}\Z")]
@@ -106,6 +109,29 @@ class BackupSet(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     def ciphertexts(self) -> int:
         """The number of its ciphertexts: files and rows."""
         return len(self.blobs) + (self.store.blobs if self.store else 0)
+
+
+class _Part(msgspec.Struct, frozen=True, gc=False):
+    sha256: str
+
+
+class _StoreParts(msgspec.Struct, frozen=True):
+    id: str = ""
+    segments: list[_Part] = []
+    keys: list[_Part] = []
+
+
+class SetOutline(msgspec.Struct, frozen=True):
+    """Whose a set is, and which files it needs. Each backup reads this of all sets, so it is not checked in detail."""
+
+    member: str
+    chain_id: str
+    blobs: msgspec.Raw
+    store: _StoreParts = _StoreParts()
+
+    def blob_names(self) -> set[str]:
+        """Return the ids of its large ciphertexts."""
+        return set(_BLOB_IN_JSON.findall(str(self.blobs, "latin-1")))
 
 
 class Backups:
@@ -196,8 +222,19 @@ class Backups:
         """
         if name not in self.names():
             raise BackupError("backup.not_found", f"{self.folder} contains no backup {name}")
+        return self._decode(name, BackupSet)
+
+    def outline(self, name: str) -> SetOutline:
+        """Read the outline of one of the ``names``.
+
+        Raises:
+            BackupError: its description is damaged.
+        """
+        return self._decode(name, SetOutline)
+
+    def _decode(self, name: str, form: type[T]) -> T:
         try:
-            return msgspec.json.decode(self._file(name).read_bytes(), type=BackupSet)
+            return msgspec.json.decode(self._file(name).read_bytes(), type=form)
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise BackupError("backup.damaged", f"{self._file(name)} is damaged: {error}") from None
 

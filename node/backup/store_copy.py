@@ -18,7 +18,7 @@ from nacl.utils import random
 from pyrage import x25519
 
 from caretrace.keys.private_file import private_writer, write_private
-from node.backup.sets import Backups, KeyPiece, Segment, StoreCopy, digest_of
+from node.backup.sets import Backups, BackupSet, KeyPiece, Segment, SetOutline, StoreCopy, digest_of
 from node.vault.errors import RowDamagedError
 from node.vault.folder import shred
 from node.vault.rows import (
@@ -66,8 +66,8 @@ def copy_store(place: StorePlace, backups: Backups, recipients: Sequence[x25519.
     Raises:
         VaultError: the store cannot be read, its files do not belong together, or the disk of the backups is full.
     """
-    earlier = [copy for name in backups.names() if (copy := backups.load(name).store)]
     with store_errors(), closing(StoreFiles(place, writable=False)) as files:
+        earlier = _set_to_continue(files.reader, backups)
         database, rows = files.reader, _Rows(files, backups, earlier)
         while rows.copy_segment(only_full=True):
             pass
@@ -90,18 +90,23 @@ def copy_store(place: StorePlace, backups: Backups, recipients: Sequence[x25519.
     return CopiedStore(copy, rows.blobs, rows.damaged)
 
 
+def _set_to_continue(database: sqlite3.Connection, backups: Backups) -> StoreCopy | None:
+    """Return the newest copy that this database knows. One that was restored or set back uses later slots again."""
+    known = {each for (each,) in database.execute("SELECT id FROM backups")}
+    name = next((each for each in reversed(backups.names()) if backups.outline(each).store.id in known), None)
+    return (backups.load(name).store or None) if name else None
+
+
 class _Rows:
     """The rows of a new set."""
 
-    def __init__(self, files: StoreFiles, backups: Backups, earlier: Sequence[StoreCopy]) -> None:
+    def __init__(self, files: StoreFiles, backups: Backups, continued: StoreCopy | None) -> None:
         self._files = files
         self._folder = backups.rows_folder
         self.segments: list[Segment] = []
         self.blobs = 0
         self.damaged: dict[str, str] = {}
-        # Only a set that this database knows is continued. One that was restored or set back uses later slots again.
-        known = {each for (each,) in files.reader.execute("SELECT id FROM backups")}
-        self._continued = next((copy for copy in reversed(earlier) if copy.id in known), None)
+        self._continued = continued
         for segment in self._continued.segments if self._continued else ():
             if not _is_there(self._folder, segment):
                 break
@@ -169,10 +174,10 @@ def _copy_keys(
     dead: Iterable[int],
     backups: Backups,
     recipients: Sequence[x25519.Recipient],
-    earlier: Sequence[StoreCopy],
+    earlier: StoreCopy | None,
 ) -> list[KeyPiece]:
     sealed_to = " ".join(sorted(map(str, recipients))).encode()
-    known = {piece.content: piece for copy in earlier for piece in copy.keys}
+    known = {piece.content: piece for piece in earlier.keys} if earlier else {}
     blanks: dict[int, list[int]] = {}
     # A restored store gets its own first slots.
     for slot in (*range(FIRST_SLOT), *dead):
@@ -184,8 +189,9 @@ def _copy_keys(
         for place in blanks.get(number, ()):
             if place < len(plain):
                 plain[place : place + KEY_BYTES] = NO_KEY
-        content = sha256(plain + sealed_to).hexdigest()
-        piece = known.get(content)
+        digest = sha256(plain)
+        digest.update(sealed_to)
+        piece = known.get(content := digest.hexdigest())
         if piece is None or not _is_there(backups.keys_folder, piece):
             sealed = pyrage.encrypt(bytes(plain), list(recipients))
             piece = KeyPiece(sha256=_keep(backups.keys_folder, sealed), size_bytes=len(sealed), content=content)
@@ -215,22 +221,24 @@ def _note_set(database: sqlite3.Connection, copy: StoreCopy) -> None:
 # --- Verifying and expiring -------------------------------------------------------------------------------------------
 
 
-def _needed_files(backups: Backups) -> set[Path]:
-    copies = [copy for name in backups.names() if (copy := backups.load(name).store)]
-    segments = {backups.rows_folder / each.sha256 for copy in copies for each in copy.segments}
-    return segments | {backups.keys_folder / each.sha256 for copy in copies for each in copy.keys}
+def _needed_files(backups: Backups, sets: Sequence[BackupSet] | Sequence[SetOutline]) -> set[Path]:
+    copies = [each.store for each in sets if each.store]
+    segments = {each.sha256 for copy in copies for each in copy.segments}
+    pieces = {each.sha256 for copy in copies for each in copy.keys}
+    return {backups.rows_folder / name for name in segments} | {backups.keys_folder / name for name in pieces}
 
 
 def damaged_store_files(backups: Backups) -> dict[str, str]:
     """Read all rows and keys that a set needs. Return the files that are missing or damaged, with advice."""
     advice = "it is missing or damaged; remove it, and the next backup copies what the node still has of it"
-    damaged = (path for path in sorted(_needed_files(backups)) if digest_of(path) != path.name)
+    needed = _needed_files(backups, [backups.load(name) for name in backups.names()])
+    damaged = (path for path in sorted(needed) if digest_of(path) != path.name)
     return {str(path.relative_to(backups.folder)): advice for path in damaged}
 
 
-def remove_unneeded_store_files(backups: Backups) -> None:
-    """Remove the rows and keys that no set needs, and the remains of interrupted copies."""
-    for path in {*backups.rows_folder.glob("*"), *backups.keys_folder.glob("*")} - _needed_files(backups):
+def remove_unneeded_store_files(backups: Backups, sets: Sequence[SetOutline]) -> None:
+    """Remove the rows and keys that none of ``sets`` needs, and the remains of interrupted copies."""
+    for path in {*backups.rows_folder.glob("*"), *backups.keys_folder.glob("*")} - _needed_files(backups, sets):
         path.unlink()
 
 

@@ -9,6 +9,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 
 import trio
 
@@ -30,6 +31,7 @@ class OwnBackups:
 
     Attributes:
         unsaved: how many records this node has accepted since the last backup began, whoever has made that.
+        is_on_own_disk: whether the last backup went to the store's disk alone, so that both are lost together.
     """
 
     def __init__(self, home: Home, config: Config, store: Store, is_in_service: Callable[[], bool]) -> None:
@@ -40,6 +42,7 @@ class OwnBackups:
         self._is_in_service = is_in_service
         self._saved_slot = self._counted_slot = -1
         self.unsaved = 0
+        self.is_on_own_disk = False
 
     async def run(self) -> None:
         """Count, and make backups if the settings name a folder, until cancelled."""
@@ -78,11 +81,20 @@ class OwnBackups:
             with suppress(OSError):
                 await in_thread(write_note, self._home, None, "backup.not_found")
             return
+        self.is_on_own_disk = not config.backup_bucket and await in_thread(self._shares_disk, folder, reads_only=True)
         command = [sys.executable, "-P", "-m", "cli.main", "backup", "create", str(folder), "--thin"]
         command += ["--keep", f"{config.backup_days}d", "--home", str(self._home.path)]
+        command += ["--upload"] if config.backup_bucket else []
         command += [word for recipient in config.backup_to for word in ("--to", recipient)]
         done = await trio.run_process(
             command, stdin=subprocess.DEVNULL, capture_stdout=True, stderr=subprocess.STDOUT, check=False
         )
         if done.returncode:
             log.error("the backup has failed, or lacks something: %s", done.stdout[-2000:].decode(errors="replace"))
+
+    def _shares_disk(self, folder: Path) -> bool:
+        # A mount point exists also while its disk is not mounted.
+        try:
+            return folder.stat().st_dev == self._store.place.keys.stat().st_dev
+        except OSError:
+            return False  # The command fails, and says why.

@@ -105,7 +105,7 @@ class Folder:
 
     def names(self) -> list[str]:
         """Return the names of all complete files, sorted."""
-        return sorted(path.name for path in self.path.iterdir() if not path.name.endswith(PART))
+        return sorted(name for name in os.listdir(self.path) if not name.endswith(PART))  # noqa: PTH208 - much faster
 
     def check(self) -> None:
         """Check that files can be read and written here.
@@ -311,6 +311,19 @@ class BlobFolder:
         """Return the names of all files, sorted."""
         flat, nested = [*self.flat_names()], (path.name for path in self.folder.path.glob("[0-9a-f][0-9a-f]/*"))
         return sorted({*flat, *filter(BLOB_NAME.match, nested)})
+
+    def lengths(self) -> dict[str, int]:
+        """Return the length of each file. This is much faster than ``size_bytes`` for each name."""
+        self.require()
+        found = {}
+        # The subfolders last, because a file may move there meanwhile.
+        for folder in (self.folder.path, *(self.folder.path / f"{number:02x}" for number in range(256))):
+            with disk_errors_named(), suppress(FileNotFoundError), os.scandir(folder) as entries:
+                for entry in entries:
+                    with suppress(FileNotFoundError):
+                        if BLOB_NAME.match(entry.name):
+                            found[entry.name] = entry.stat().st_size
+        return found
 
     def nest(self, name: str) -> None:
         """Move a file into its subfolder. If that has one of this name already, it stays."""

@@ -138,6 +138,11 @@ class BlobWriter:
         self._stored_bytes += len(piece) + CHECKSUM_BYTES
 
 
+def without_checksums(stored_bytes: int) -> int:
+    """Return the length of a ciphertext whose file or row has this length."""
+    return stored_bytes - CHECKSUM_BYTES * -(-stored_bytes // STORED_PIECE_BYTES)
+
+
 def row_of(blob: bytes) -> str:
     """Return the name of a small blob's row."""
     return f"{BLOB}-{blob.hex()}"
@@ -203,8 +208,7 @@ class Vault:
             BlobNotFoundError: it is not here.
             VaultUnreachableError: the store does not answer.
         """
-        stored = self._find(blob, len, self.files.size_bytes)
-        return stored - CHECKSUM_BYTES * -(-stored // STORED_PIECE_BYTES)
+        return without_checksums(self._find(blob, len, self.files.size_bytes))
 
     def find_size_bytes(self, blob: bytes) -> int | None:
         """Return the length of a ciphertext; None if it is not here.

@@ -58,6 +58,7 @@ async def test_a_node_backs_itself_up_and_counts_the_records_that_exist_only_onc
 
     assert (without_folder, read_note(north.home).failure, counts) == ("backup.not_found", "", [2, 0, 1, 2])
     assert north.restore(north.backups.newest(), Home(tmp_path / "other")).blobs == 2
+    assert own.is_on_own_disk
 
 
 @pytest.mark.parametrize(("is_in_service", "expected"), [(True, [30, 330, 630]), (False, [])])
@@ -111,4 +112,19 @@ def test_a_folder_needs_a_public_key(north: Hospital, lines: str) -> None:
     north.home.config_file.write_text(f"{lines}\n{north.home.config_file.read_text()}")
 
     with pytest.raises(ConfigError, match=r"backup_to: .*caretrace backup key"):
+        load_config(north.home, {})
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ('backup_bucket = "s3://backups/north"', "backup_folder: name a folder"),
+        ('backup_bucket = "backups/north"', "write s3://BUCKET"),
+        ('backup_bucket = { url = "s3://backups", endpoint = "objects" }', "backup_bucket.endpoint: write an address"),
+    ],
+)
+def test_a_wrong_bucket_is_explained(north: Hospital, line: str, advice: str) -> None:
+    north.home.config_file.write_text(f"{line}\n{north.home.config_file.read_text()}")
+
+    with pytest.raises(ConfigError, match=advice):
         load_config(north.home, {})
