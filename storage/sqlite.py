@@ -178,6 +178,22 @@ def identity_of(path: Path) -> int:
         return int(file.execute("PRAGMA application_id").fetchone()[0])
 
 
+def number_in(path: Path, query: str) -> int:
+    """Return the number that a query selects; 0 if there is none, or the file does not have that table yet.
+
+    Raises:
+        sqlite3.Error: the file cannot be read.
+    """
+    with closing(_connect_existing(path)) as file:
+        try:
+            (found,) = file.execute(query).fetchone() or (0,)
+        except sqlite3.OperationalError as error:
+            if error.sqlite_errorcode != sqlite3.SQLITE_ERROR:
+                raise
+            return 0
+    return found if isinstance(found, int) else 0
+
+
 def _connect_existing(path: Path) -> sqlite3.Connection:
     # For writing if the disk allows it: only a writer can undo the transaction that a crash has left.
     return sqlite3.connect(f"{path.resolve().as_uri()}?mode=rw", timeout=BUSY_S, uri=True)

@@ -55,7 +55,7 @@ from node.config import BucketSettings, Config, Home, parse_config
 from node.vault.data_keys import DataKey, DataKeys
 from node.vault.errors import BlobDamagedError, BlobNotFoundError, VaultError, VaultFullError, VaultUnreachableError
 from node.vault.folder import BlobFolder, Folder
-from node.vault.inventory import Inventory, kind_of_file
+from node.vault.inventory import LOST_RECORDS, MISSING_RECORDS, Inventory, kind_of_file, read_records
 from node.vault.mounts import MARKER, mounts_of
 from node.vault.rows import BLOB, RECORD, shared
 from node.vault.small_files import move_restored_files
@@ -156,7 +156,7 @@ def _write_set(
     months = SharedMonths(backups, recipients, now.timestamp())
     # Files, then rows, then ciphertext: a file may become a row, and a key has its ciphertext already.
     lost = Inventory(home, config).lost(f"{now:%Y-%m}")
-    lacks = {name_in_archive(each): "it is missing, or was replaced by a new file" for each in lost}
+    lacks = {name_in_archive(each): "it is missing, or was replaced by another file" for each in lost}
     write = partial(write_archive, home=home, config=config, months=months, lacks=lacks)
     digest, size_bytes = _seal_home(backups.sealed_file(name), recipients, write)
     stored = None if is_unused(place) else copy_store(place, backups, recipients)
@@ -173,6 +173,8 @@ def _write_set(
         content = replace(content, schema="caretrace.backup-set/2", store=stored.copy)
         copied, damaged = copied + stored.copied, damaged | stored.damaged
     damaged |= {name_in_home(entry): why for entry, why in lacks.items()}
+    if missing := read_records(home.path / MISSING_RECORDS) - read_records(home.path / LOST_RECORDS):
+        damaged[MISSING_RECORDS] = f"the node has lost the records in this list: {len(missing)}"
     if (home.path / TOMBSTONES).exists() and (why := damage_of(home.path / TOMBSTONES)):
         damaged[TOMBSTONES] = f"it is damaged: {why}"
     else:
@@ -516,6 +518,7 @@ def restore_file(
                 shutil.move(f"{path}{ending}", f"{aside}{ending}")
             Path(f"{path}{ending}").unlink(missing_ok=True)
         rename_durably(unpacked, path)
+    Inventory(home, config).forget(name)
     return chosen, aside
 
 

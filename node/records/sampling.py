@@ -13,7 +13,6 @@ from pathlib import Path
 
 from caretrace.keys.encryption import SealError
 from caretrace.keys.private_file import write_private
-from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, registered_records
 from node.config import Home
@@ -27,6 +26,7 @@ from node.records.held_records import Findings, HeldRecords, transactions_at
 from node.records.inspection import find_damage
 from node.vault.data_keys import DataKeys
 from node.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError
+from node.vault.inventory import LOST_RECORDS, MISSING_RECORDS, read_records
 from node.vault.marked_bucket import MarkedBucket
 from node.vault.vault import SMALL_BYTES_MAX, Vault
 
@@ -69,8 +69,8 @@ class Sampling(Follower[bytes]):
         self._vault = vault
         self._data_keys = data_keys
         self._restored = restored
-        self._missing_file, self._lost_file = home.path / "missing-records.txt", home.path / "lost-records.txt"
-        self._lost, self._listed = _read_list(self._lost_file), _read_list(self._missing_file)
+        self._missing_file, self._lost_file = home.path / MISSING_RECORDS, home.path / LOST_RECORDS
+        self._lost, self._listed = read_records(self._lost_file), read_records(self._missing_file)
         self.missing = dict.fromkeys(self._listed - self._lost)
         # Large records that are here with their full length, and do not open. Rounds do not read them again.
         self._damaged: set[bytes] = set()
@@ -106,7 +106,7 @@ class Sampling(Follower[bytes]):
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Check these records, and do a round if it is due."""
         await in_thread(self._vault.check, reads_only=True)
-        self._lost = await in_thread(_read_list, self._lost_file, reads_only=True)
+        self._lost = await in_thread(read_records, self._lost_file, reads_only=True)
         await self._check_all(key for key in keys if key != ROUND)
         if ROUND in keys:
             await self._round()
@@ -243,19 +243,3 @@ class Sampling(Follower[bytes]):
             self._listed = missing
         except OSError as error:
             log.warning("cannot write %s: %s", self._missing_file, error.strerror)
-
-
-def _read_list(path: Path) -> set[bytes]:
-    """Return the records in a text file, which a person may have edited."""
-    records = set()
-    try:
-        for word in path.read_text("utf-8-sig", errors="replace").split():
-            try:
-                records.add(IdKind.RECORD.parse(word.lower()))
-            except DecodeError:
-                log.warning("%s has a word that is not a record's id: %.80r", path, word)
-    except FileNotFoundError:
-        pass
-    except OSError as error:
-        log.warning("cannot read %s: %s", path, error.strerror)
-    return records

@@ -1,7 +1,8 @@
-"""Notices that a file of a home is missing, or that a new one has taken its place.
+"""Notices that a file of a home is missing, or that a new file or an old copy has taken its place.
 
 A node creates most files on first use, so a lost one would look like one that was never needed. The inventory lists
-each file with a mark that a copy from a backup has too, and a new file has not. All calls block on the disk.
+each file with a mark that a copy from a backup has too, and a new file has not. The mark of some databases ends with
+a number that only grows. All calls block on the disk.
 """
 
 import logging
@@ -16,16 +17,23 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from caretrace.keys.private_file import write_private
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.ids import IdKind
 from node.config import Config, Home
 from node.vault.folder import PART
 from node.vault.mounts import mounts_of
-from storage.sqlite import damage_of, identity_of
+from storage.sqlite import damage_of, identity_of, number_in
 
 log = logging.getLogger("caretrace.custody")
 
 MISSING, ACCEPTED = "missing-files.txt", "lost-files.txt"
 """The node lists its losses in the first file. The operator copies those that are final to the second."""
+MISSING_RECORDS, LOST_RECORDS = "missing-records.txt", "lost-records.txt"
+"""The same for records."""
 _LIST = "inventory.json"
+_SET_BACK = "was replaced by an old copy"
+_OLD = "old:"
+"""Begins the listed mark of a file that was set back. Otherwise it would look good once it has grown again."""
 
 
 class FileKind(NamedTuple):
@@ -35,21 +43,27 @@ class FileKind(NamedTuple):
         content: what they hold, in words.
         form: a ``fixed`` file never changes, and a ``plain`` one may.
         returns: whether the node makes such a file again without a backup. Then only damage needs the operator.
+        growth: a query for a number that never falls, by which an old copy of a database is noticed.
     """
 
     pattern: str
     content: str
     form: Literal["database", "fixed", "plain"] = "database"
     returns: bool = False
+    growth: str = ""
 
 
 KINDS = (
-    FileKind("trade/book.db", "the keys and the stock of this hospital's goods"),
-    FileKind("trade/events.db", "EPCIS events"),
+    FileKind("trade/book.db", "the keys and the stock of this hospital's goods", growth="SELECT count(*) FROM keys"),
+    FileKind("trade/events.db", "EPCIS events", growth="SELECT max(number) FROM events"),
     FileKind("trade/serials.db", "serial numbers", returns=True),
-    FileKind("own_log/people.db", "the key and the index of the access log"),
+    FileKind(
+        "own_log/people.db",
+        "the key and the index of the access log",
+        growth="SELECT value + 1 FROM notes WHERE name = 'settled'",
+    ),
     FileKind("own_log/[0-9][0-9][0-9][0-9]-[0-9][0-9].db", "a month of the access log"),
-    FileKind("mail.db", "patients' e-mail addresses"),
+    FileKind("mail.db", "patients' e-mail addresses", growth="SELECT seq FROM sqlite_sequence WHERE name = 'notes'"),
     FileKind("key_boxes.db", "the index of patients' sealed keys", returns=True),
     FileKind("tombstones.db", "the notes of forgotten patients", returns=True),
     FileKind("keys/retired-*.key", "the key of earlier records", "plain"),
@@ -114,8 +128,8 @@ class Inventory:
             kind = kind_of_file(name)
             if kind is None or self._is_expired(name, now_month) or (name.startswith("trade/") and self._trade.problem):
                 continue
-            if (mark := self._mark(name, kind)) not in (listed, None) and (line := f"{name} {listed}") not in accepted:
-                state = "was replaced by a new file, or is damaged" if mark else "is missing or empty"
+            line, state = f"{name} {listed.removeprefix(_OLD)}", _difference(listed, self._mark(name, kind))
+            if state and line not in accepted:
                 found[name] = Loss(line, f"{name} {state}; it held {kind.content}", restore_advice(name))
         return found
 
@@ -125,12 +139,20 @@ class Inventory:
         kept = (name for name in self._listed if name in lost or self._is_unknown(name))
         listed = {name: mark for name, kind in self.files() if not kind.returns and (mark := self._mark(name, kind))}
         listed |= {name: self._listed[name] for name in kept}
-        if listed != self._listed:
-            # Readiness names a disk that takes no writes. The next round tries again.
-            with suppress(OSError):
-                write_private(self._home.path / _LIST, msgspec.json.encode(listed), replace=True)
-                self._listed = listed
+        listed |= {name: _OLD + listed[name].removeprefix(_OLD) for name in lost if _SET_BACK in lost[name].what}
+        # Readiness names a disk that takes no writes. The next round tries again.
+        with suppress(OSError):
+            self._save(listed)
         return lost
+
+    def forget(self, name: str) -> None:
+        """Drop a file from the list, because the operator has put an older copy back. Its node must be stopped."""
+        self._save({each: mark for each, mark in self._listed.items() if each != name})
+
+    def _save(self, listed: dict[str, str]) -> None:
+        if listed != self._listed:
+            write_private(self._home.path / _LIST, msgspec.json.encode(listed), replace=True)
+            self._listed = listed
 
     def damaged(self, names: Iterable[str] | None = None) -> dict[str, Loss]:
         """Read all databases completely, or some of them. Return the damaged ones by name."""
@@ -173,7 +195,11 @@ class Inventory:
         path = self.path_of(name)
         try:
             found = path.stat()
-            state, known = (found.st_ino, found.st_size, found.st_ctime_ns), self._marks_by_state.get(name)
+            state: tuple[int, ...] = (found.st_ino, found.st_size, found.st_ctime_ns)
+            if kind.growth:
+                with suppress(FileNotFoundError):
+                    state += (Path(f"{path}-wal").stat().st_mtime_ns,)
+            known = self._marks_by_state.get(name)
             if known is None or known[0] != state:
                 known = self._marks_by_state[name] = state, _read_mark(path, kind) if found.st_size else ""
         except FileNotFoundError:
@@ -190,7 +216,33 @@ class Inventory:
             return "" if is_busy or not self.path_of(name).exists() else str(error)
 
 
+def _difference(listed: str, mark: str | None) -> str:
+    """Say what has happened to a file; empty if nothing has, or if it cannot be read now."""
+    if not mark:
+        return "" if mark is None else "is missing or empty"
+    (before, _, most), (identity, _, number) = listed.removeprefix(_OLD).partition("+"), mark.partition("+")
+    if identity != before:
+        return "was replaced by a new file, or is damaged"
+    return _SET_BACK if listed.startswith(_OLD) or (most.isdecimal() and int(number or 0) < int(most)) else ""
+
+
 def _read_mark(path: Path, kind: FileKind) -> str:
     if kind.form == "database":
-        return f"{identity_of(path):08x}"
+        return f"{identity_of(path):08x}" + (f"+{number_in(path, kind.growth)}" if kind.growth else "")
     return sha256(path.read_bytes()).hexdigest()[:8] if kind.form == "fixed" else "-"
+
+
+def read_records(path: Path) -> set[bytes]:
+    """Return the records in a text file, which a person may have edited."""
+    records = set()
+    try:
+        for word in path.read_text("utf-8-sig", errors="replace").split():
+            try:
+                records.add(IdKind.RECORD.parse(word.lower()))
+            except DecodeError:
+                log.warning("%s has a word that is not a record's id: %.80r", path, word)
+    except FileNotFoundError:
+        pass
+    except OSError as error:
+        log.warning("cannot read %s: %s", path, error.strerror)
+    return records

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.protocol.ids import IdKind
 from node.backup.backups import restore_file
 from node.backup.sets import BackupError
 from node.config import Home, load_config
-from node.vault.inventory import Inventory
+from node.vault.inventory import LOST_RECORDS, MISSING_RECORDS, Inventory
 from node.vault.rows import KEY_BYTES, NAMES_KEY, seal_row
 from storage.sqlite import FileSchema
 from tests.support.backed_up import Hospital
@@ -62,8 +63,10 @@ def test_a_damaged_database_is_named_and_comes_back_from_the_last_backup_that_ha
 
 def test_a_missing_book_is_named_by_every_backup_until_it_is_put_back(north: Hospital) -> None:
     config, book = load_config(north.home, {}), north.home.path / "trade" / "book.db"
-    Inventory(north.home, config).update("2026-11")
     first = north.back_up()
+    with north.book:
+        north.book.execute("INSERT INTO keys VALUES ('a key that no backup has')")
+    Inventory(north.home, config).update("2026-11")
     north.book.close()
     book.unlink()
 
@@ -88,6 +91,14 @@ def test_only_a_file_of_the_inventory_that_a_backup_has_is_put_back(north: Hospi
         restore_file(north.backups, made.name, [north.identity], north.home, load_config(north.home, {}), name)
 
     assert refused.value.code == "backup.not_found"
+
+
+def test_a_backup_names_the_records_that_only_the_ledger_knows_until_their_loss_is_accepted(north: Hospital) -> None:
+    (north.home.path / MISSING_RECORDS).write_text(record := IdKind.RECORD.id(bytes(32)))
+    named = north.back_up().damaged
+    (north.home.path / LOST_RECORDS).write_text(record)
+
+    assert (list(named), north.back_up(1).damaged) == ([MISSING_RECORDS], {})
 
 
 def test_damaged_tombstones_do_not_stop_a_backup(north: Hospital) -> None:

@@ -15,7 +15,7 @@ import trio
 from node.access_log.files import month_of
 from node.access_log.lines import Line
 from node.config import Config, Home
-from node.mail.mailer import MailStore
+from node.mail.mailer import Mailbox, MailStore, Note, Progress, Subscriber
 from node.people.key_boxes import KeyBoxStore
 from node.runtime import home_watch
 from node.runtime.home_watch import HomeWatch
@@ -74,7 +74,12 @@ def use(folder: Path, number: int) -> None:
         parts.data_keys.keep_known(patient, b"a name")
         parts.trade.book.new_key()
         KeyBoxStore(home.key_boxes_file, parts.store).keep(patient, "", b"boxes", [patient], b"")
-        MailStore(home.mail_file, parts.custodian, parts.store).expire(0)
+        mailbox = Mailbox(id="1", address="a@example.org", language="en", names=False, key=b"", code="1", asked_ms=0)
+        code = Note(patient, mailbox, "code", 0, patient)
+        mail = MailStore(home.mail_file, parts.custodian, parts.store)
+        mail.keep(patient, Subscriber(pending=mailbox), [code], Progress(0), 0)
+        with closing(sqlite3.connect(folder / "trade" / "events.db")) as events, events:
+            events.execute("INSERT INTO events (id, context, content) VALUES (?, '[]', '{}')", (number,))
         TombstoneFile(folder).add("north", [patient])
         line = Line(time_ms=wall_ms(), who="ben", name="", act="read", what="", purpose="", outcome="", source="kis")
         parts.own_log.add([("kis|1", line)], wall_ms())
@@ -154,8 +159,8 @@ NOTHING_LOST = {
     (STORE, "changed"),
 }
 NOT_WATCHED = {
-    *((name, "set back") for name in ("trade/events.db", "mail.db", "own_log/people.db", *PLAIN)),
-    ("trade/book.db", "set back"),  # Only the ledger shows that: test_lost_goods.py.
+    # Keys have only one version. An old list of staff and an old journal are not noticed.
+    *((name, "set back") for name in PLAIN),
     *((name, "changed") for name in PLAIN if kind_of_file(name).form == "plain"),  # Their readers check them.
 }
 CASES = [(name, damage) for name in (*DATABASES, *PLAIN, STORE, ROW_KEYS) for damage in DAMAGES]
@@ -198,7 +203,7 @@ async def test_a_lost_book_stays_named_after_a_restart_until_it_is_back_or_its_l
     book.unlink()
     said = [await complaints(home) for _ in "12"]
     new = book.read_bytes()
-    shutil.copyfile(homes / "older" / "trade" / "book.db", book)
+    shutil.copyfile(homes / "home" / "trade" / "book.db", book)
     said.append(await complaints(home))
     book.write_bytes(new)
     said.append(await complaints(home))
@@ -208,6 +213,20 @@ async def test_a_lost_book_stays_named_after_a_restart_until_it_is_back_or_its_l
     said.append(await complaints(home))
 
     assert ["--file trade/book.db" in each for each in said] == [True, True, False, True, False, True]
+
+
+async def test_an_old_copy_stays_named_when_it_has_grown_again_until_its_loss_is_accepted(
+    home: Path, homes: Path
+) -> None:
+    set_back(home / "trade" / "book.db", homes / "older" / "trade" / "book.db")
+    async with watched(home) as (parts, _):
+        parts.trade.book.new_key()
+        parts.trade.book.new_key()
+
+    grown = await complaints(home)
+    shutil.copyfile(home / MISSING, home / ACCEPTED)
+
+    assert ("trade/book.db was replaced by an old copy" in grown, await complaints(home)) == (True, "")
 
 
 async def test_a_month_that_has_expired_is_not_missed(home: Path) -> None:
