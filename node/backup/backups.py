@@ -12,7 +12,7 @@ from contextlib import closing, nullcontext
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from functools import partial
-from itertools import groupby, takewhile
+from itertools import groupby
 from pathlib import Path
 from secrets import token_hex
 from tempfile import TemporaryDirectory
@@ -314,9 +314,10 @@ def _expire(backups: Backups, oldest: str, newest: str, surplus: Container[str] 
         backups.remove(name)
     outlines = [backups.outline(name) for name in reversed(backups.names())]
     unneeded, folder = set(backups.blobs()), Folder(backups.folder / "vault")
-    # Usually the newest set needs them all.
-    for outline in takewhile(lambda _: unneeded, outlines):
-        unneeded -= outline.blob_names()
+    for outline in outlines:
+        # Usually the newest set needs them all.
+        if unneeded:
+            unneeded -= outline.blob_names()
     for blob in unneeded:
         folder.remove(blob)
     remove_unneeded_months(backups)

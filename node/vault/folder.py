@@ -105,7 +105,7 @@ class Folder:
 
     def names(self) -> list[str]:
         """Return the names of all complete files, sorted."""
-        return sorted(name for name in os.listdir(self.path) if not name.endswith(PART))  # noqa: PTH208 - much faster
+        return sorted(name for name in os.listdir(self.path) if not name.endswith(PART))
 
     def check(self) -> None:
         """Check that files can be read and written here.

@@ -76,7 +76,7 @@ async def test_a_node_backs_itself_up_to_a_bucket_and_is_restored_from_there(
 
     saved = read_note(north.home)
     north.add(b"\x03" * 32, b"a later record")
-    Path(settings.credentials).unlink()
+    (tmp_path / "credentials.toml").unlink()
     await own.back_up()
     own.count()
 
