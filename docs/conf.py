@@ -10,7 +10,7 @@ OPERATING = Path(__file__).with_name("operating.md").read_text("utf-8")
 """Its table has the operators' pages in the order in which people need them."""
 
 CONTENTS = {
-    "Tutorial": ["Start here <self>", "docs/tour", "docs/guide/README", "docs/glossary"],
+    "Tutorial": ["Start here <self>", "docs/tour", "docs/how-it-works", "docs/guide/README", "docs/glossary"],
     "Guides for operators": [
         "docs/operating/go-live",
         "docs/operating",

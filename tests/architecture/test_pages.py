@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from cli.main import caretrace
+from node.replication.wire import HEADS_TOPIC, TRANSACTIONS_TOPIC
 from tests.support.source_tree import PACKAGES, ROOT, files, shown, syntax_of
 
 LINK = re.compile(r"\]\(([^)\s]+)\)")
@@ -87,9 +88,19 @@ def test_every_path_in_the_sources_that_a_page_names_exists() -> None:
         for code in re.findall(r"`[^`\n]+`|^    .+", page.read_text("utf-8"), re.MULTILINE)
         for path in SOURCE_PATH.findall(code)
         if not any((ROOT / f"{path}{suffix}").exists() for suffix in ("", ".py"))
+        and path not in (HEADS_TOPIC, TRANSACTIONS_TOPIC)
     ]
 
     assert missing == []
+
+
+def test_the_specification_names_every_service_channel_and_topic_between_nodes() -> None:
+    declared = re.compile(r'(?:PeerService\(\s*|^\w*(?:SERVICE|CHANNEL|TOPIC) = )"([^"]+)"', re.MULTILINE)
+    names = {name for file in (ROOT / "node").rglob("*.py") for name in declared.findall(file.read_text("utf-8"))}
+    specification = "".join(page.read_text("utf-8") for page in (ROOT / "docs" / "spec").glob("*.md"))
+
+    assert {"custody.key", "blocks", "overdue"} <= names
+    assert [name for name in sorted(names) if f"`{name}`" not in specification] == []
 
 
 def test_every_decision_has_a_status_and_a_line_in_the_index() -> None:
