@@ -66,6 +66,11 @@ class Mempool:
         return tx_id in self._by_id
 
     @property
+    def has_pressing(self) -> bool:
+        """Whether an urgent call or an emergency is pending."""
+        return bool(self._urgent or self._emergencies)
+
+    @property
     def size_bytes(self) -> int:
         """The total size of the pending envelopes."""
         return self._bytes

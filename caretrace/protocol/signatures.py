@@ -4,6 +4,8 @@ Libraries disagree about some crafted signatures. So all nodes use one library i
 it with known edge cases when it starts.
 """
 
+from functools import lru_cache
+
 from nacl import bindings
 from nacl.exceptions import BadSignatureError, CryptoError
 
@@ -36,15 +38,21 @@ def verify_signature(public_key: bytes, message: bytes, signature: bytes) -> Non
         raise SignatureError("the signature does not verify under its key") from None
 
 
+@lru_cache(maxsize=256)
+def _key_pair(seed: bytes) -> tuple[bytes, bytes]:
+    """Deriving the pair takes as long as signing."""
+    return bindings.crypto_sign_seed_keypair(seed)
+
+
 def sign(seed: bytes, message: bytes) -> bytes:
     """Sign with the 32-byte seed of an Ed25519 key. Returns 64 bytes, always the same (RFC 8032)."""
-    _, secret = bindings.crypto_sign_seed_keypair(seed)
+    _, secret = _key_pair(seed)
     return bindings.crypto_sign(message, secret)[:64]
 
 
 def public_key_of(seed: bytes) -> bytes:
     """Return the raw public key of a 32-byte Ed25519 seed."""
-    return bindings.crypto_sign_seed_keypair(seed)[0]
+    return _key_pair(seed)[0]
 
 
 def is_sound_signing_key(public_key: bytes) -> bool:

@@ -148,6 +148,8 @@ PURPOSE_HEADER = "x-purpose-of-use"
 EMERGENCY = {"system": "http://terminology.hl7.org/CodeSystem/v3-ActReason", "code": "ETREAT"}
 AT_ONCE = 2
 """How many groups of one person's reads may run at once."""
+GROUPS_AT_ONCE = 4
+"""So many groups of a search share their blocks, and their round trips to the custodian. A page has no more."""
 # The first bytes of other file types that hospitals store.
 _BEGINNINGS = {
     b"%PDF-": "application/pdf",
@@ -220,8 +222,10 @@ class Reading:
         await _confirm(asked, [content.record])
         return content
 
-    async def resources(self, asked: FhirRequest, patient: Patient, records: Sequence[str]) -> OpenedRecords:
-        """Open records of one patient for a search."""
+    async def resources(
+        self, asked: FhirRequest, patient: Patient, records: Sequence[str], *, are_counted: bool
+    ) -> OpenedRecords:
+        """Open records of one patient for a search. If a consent limits their reads, the first ones get them."""
         opened, stored = OpenedRecords(), list[tuple[Resource, ReadRecord]]()
 
         async def take(record: str, content: Content) -> None:
@@ -231,7 +235,9 @@ class Reading:
             elif asked.kind != DOCUMENT and asked.kind in await trio.to_thread.run_sync(_unsearched, content):
                 opened.unsearched.add(record)
 
-        opened.problems = await self._open_all(asked, patient, records, take)
+        opened.problems = await self._open_all(
+            asked, patient, records, take, at_once=1 if are_counted else GROUPS_AT_ONCE
+        )
         resources = await self._with_medicines(asked, patient, [resource for resource, _ in stored])
         kinds = await _kinds_referred_to(asked, patient, resources)
         for resource, (_, record) in zip(resources, stored, strict=True):
@@ -247,13 +253,16 @@ class Reading:
         take: Callable[[str, Content], Awaitable[None]],
         *,
         newest: bool = False,
+        at_once: int = 1,
     ) -> dict[str, ProblemError]:
         """Give the content of each record to ``take``, and return why others stay closed."""
         problems, purpose = dict[str, ProblemError](), asked.headers.get(PURPOSE_HEADER, "")
-        for first in range(0, len(records), READS_MAX):
-            some = tuple(records[first : first + READS_MAX])
-            request = ReadingRequest(records=some, purpose=purpose, newest=newest, is_search=True)
-            found = await asked.post(READINGS, Readings, request, confirm="true")
+        request = partial(ReadingRequest, purpose=purpose, newest=newest, is_search=True)
+        groups = [request(records=tuple(records[at : at + READS_MAX])) for at in range(0, len(records), READS_MAX)]
+        answers = list[Readings]()
+        for place in range(len(groups)):
+            answers = answers or await _read_together(asked, groups[place : place + at_once])
+            found = answers.pop(0)
             problems |= {each.record: denied(asked, each) for each in found.refused}
             read, received = {each.permit.record: each for each in found.read}, list[ReadRecord]()
             for record, version in found.versions.items():
@@ -312,6 +321,28 @@ class Reading:
         (found,) = await self._with_medicines(asked, content.patient, [found])
         kinds = await _kinds_referred_to(asked, content.patient, [found])
         return version_reply(_shown(asked, found, content.record, content.patient, kinds) | {"id": asked.id})
+
+
+async def _read_together(asked: FhirRequest, groups: Sequence[ReadingRequest]) -> list[Readings]:
+    """Read groups of records at the same time.
+
+    Raises:
+        ProblemError: the node has refused one of the requests.
+    """
+    found, problems = dict[int, Readings](), list[ProblemError]()
+
+    async def read(place: int) -> None:
+        try:
+            found[place] = await asked.post(READINGS, Readings, groups[place], confirm="true")
+        except ProblemError as problem:
+            problems.append(problem)
+
+    async with trio.open_nursery() as nursery:
+        for place in range(len(groups)):
+            nursery.start_soon(read, place)
+    if problems:
+        raise problems[0]
+    return [found[place] for place in range(len(groups))]
 
 
 def version_reply(resource: Resource) -> Response:

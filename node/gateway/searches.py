@@ -165,7 +165,8 @@ class _Scan:
             for each in candidates
             if (each.record in letters and (may_count or not each.is_counted) if is_list else each.record not in others)
         ]
-        opened = await self._reading.resources(asked, self._patient, wanted)
+        are_counted = any(each.is_counted for each in candidates)
+        opened = await self._reading.resources(asked, self._patient, wanted, are_counted=are_counted)
         for candidate in candidates:
             resource, problem = opened.resources.get(candidate.record), opened.problems.get(candidate.record)
             if candidate.record in others or candidate.record in opened.unsearched:

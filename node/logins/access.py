@@ -3,9 +3,10 @@
 import logging
 from collections import OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from typing import NamedTuple, TypeVar
+from weakref import WeakValueDictionary
 
 import trio
 from msgspec.structs import replace
@@ -648,6 +649,7 @@ class JointReads:
         self._reads = reads
         self._emergencies = emergencies
         self._reading = 0
+        self._counting = WeakValueDictionary[tuple[bytes, bytes], trio.Lock]()
 
     async def read(self, who: Acting, request: ReadingRequest, *, confirms: bool = False) -> JointRead:
         """Read records of any patients. If the node ``confirms``, it does so for the small ones.
@@ -669,7 +671,8 @@ class JointReads:
         async def read_some(patient: bytes, records: Sequence[str]) -> None:
             self._reading += 1
             try:
-                found.update(await self._read_of(who, patient, records, purpose, is_search=request.is_search))
+                async with self._turn(who, patient, records) if request.is_search else nullcontext():
+                    found.update(await self._read_of(who, patient, records, purpose, is_search=request.is_search))
             finally:
                 self._reading -= 1
 
@@ -688,6 +691,16 @@ class JointReads:
             patients=patients,
             versions={text: name for text, name in versions.items() if text not in refused},
         )
+
+    def _turn(self, who: Acting, patient: bytes, records: Sequence[str]) -> AbstractAsyncContextManager[object]:
+        """Let the groups of a search wait for each other if a consent counts their reads.
+
+        Otherwise each would expect to get the last ones, and the patient's trail would be full of refusals.
+        """
+        treatment = Treatment(self._services.ledger.state, who.did, who.person, patient, self._services.wall_ms())
+        if not any(treatment.is_counted(IdKind.RECORD.parse(each)) for each in records):
+            return nullcontext()
+        return self._counting.setdefault((who.did, patient), trio.Lock())
 
     async def _ask_ehrs(self, who: Acting, records: Sequence[str]) -> None:
         """Have the hospitals ask their EHRs again if allergies or medicines are read by their ids."""

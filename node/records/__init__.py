@@ -8,8 +8,9 @@
 * It is stored in ``node.vault``. ``held_records`` opens and checks it.
 * ``clearance`` decides whether it may go out, also by the ``closures`` of frozen files and misfiled records.
 * ``guardian_limits`` decides what is closed to parents and other guardians.
-* It goes out: ``record_search`` finds it, ``access`` releases it to a reader, and ``copies`` gives it to another
-  member. ``erasure`` destroys it. Each file has the messages that nodes exchange about its subject.
+* It goes out: ``record_search`` finds it in ``search_index``, ``access`` releases it to a reader, and ``copies``
+  gives it to another member. ``erasure`` destroys it.
+  Each file has the messages that nodes exchange about its subject.
   ``access`` uses ``expected_permits`` to serve in the block of the request, and ``content_kinds`` for titles.
 * Labels: ``labels`` keeps their keys, and creates and reads tags. ``newcomers`` fetches the keys of new patients.
   ``sensitive`` finds the records that an exclusion of a topic would shut.

@@ -16,7 +16,7 @@ import trio
 from msgspec.structs import asdict
 from nacl.utils import random
 
-from caretrace.keys.encryption import POINTER_BYTES_MAX, BlobSealer, Location, SealError, new_data_key, seal_pointer
+from caretrace.keys.encryption import POINTER_BYTES_MAX, BlobSealer, Location, SealError, new_data_key
 from caretrace.protocol.codec import encode
 from caretrace.protocol.codes import marks_in, supported_categories
 from caretrace.protocol.declaring import ARGUMENTS_BYTES_MAX, DECLARED
@@ -302,7 +302,7 @@ class Deposits:
     def _pointer(self, about: About, blob: bytes, size_bytes: int, commitment: bytes) -> bytes:
         details = pack_details(Details(about.categories, about.days))
         location = Location(details, blob, size_bytes, show_date(about.days))
-        return seal_pointer(self._custodian.encryption_key, location, commitment)
+        return self._data_keys.seal_pointer(location, commitment)
 
     def _registration(
         self, about: About, tags: tuple[bytes, ...], commitment: bytes, pointer: bytes

@@ -39,6 +39,7 @@ from node.member.context import MemberContext
 from node.member.followers import CommittedBlock, Follower
 from node.member.threads import in_thread
 from node.records.held_records import Knowledge
+from node.records.search_index import erase_search_index
 from node.vault.data_keys import DataKeys
 from node.vault.errors import BlobNotFoundError, DataKeyDamagedError, DiskMissingError, VaultUnreachableError
 from node.vault.vault import Vault
@@ -243,6 +244,7 @@ class Erasures(Follower[bytes]):
                     self._reported_as_last.add(record)
                     log.warning("the copy of record %s stays until another holder confirms it has it", record.hex())
                 return True
+        await in_thread(erase_search_index, self._data_keys, entry.patient)
         await in_thread(destroy, self._vault, self._data_keys, record)
         log.info("record %s is erased here, as its patient wants", record.hex())
         await self._submit_answer(DestroyedRecord(record))

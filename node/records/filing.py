@@ -26,6 +26,8 @@ from node.fhir.contents import documents_in
 from node.fhir.facts import NO_FACTS, Address, Facts, facts_in, facts_of, keyed, with_records
 from node.fhir.file_formats import BEGINNING_BYTES, RESOURCE_BYTES_MAX, Outline, can_be_read, resource_in
 from node.fhir.people import Traits, numbers_named, numbers_of, patients_in, traits_of
+from node.fhir.search_facts import search_facts_of
+from node.fhir.unsearched import ALL_KINDS
 from node.member.custodian import CommitFeed, why_refused
 from node.member.threads import in_thread
 from node.people.patient_names import PatientNumbers
@@ -765,7 +767,12 @@ class Storing:
         first = IdKind.RECORD.id(version) if step.decision.answer in ADDING else ids.get(step.record, step.record)
         lifted = frozenset(map(plan.file.digest, plan.topics[step.record].lifted))
         lifted |= self._known.lifted_in(step.delivery.resource)
-        self._known.keep_new(version, VersionFacts(plan.file.patient, first, plan.facts(step, ids), lifted))
+        with self._known.data_keys.store.together():
+            self._known.keep_new(version, VersionFacts(plan.file.patient, first, plan.facts(step, ids), lifted))
+        resource = step.delivery.resource
+        # Of other contents, ``resource`` may be only an outline, or a translation.
+        if resource and resource["resourceType"] in ALL_KINDS and step.delivery.content.startswith(b"{"):
+            self._parts.held.just_filed.put(version, search_facts_of(resource, ()))
 
     def number_of(self, first: str, version: bytes) -> int:
         """Return the position of a version, from 1. A pending version is the next one."""
@@ -860,8 +867,9 @@ class Storing:
         return made
 
     def _keep_new(self, plan: Plan, steps: Sequence[Step], ids: Ids) -> None:
-        for step in steps:
-            self._keep(plan, step, IdKind.RECORD.parse(ids[step.record]), ids)
+        with self._known.data_keys.store.together():
+            for step in steps:
+                self._keep(plan, step, IdKind.RECORD.parse(ids[step.record]), ids)
 
     async def _take(self, plan: Plan, step: Step, ids: Ids) -> DepositedRecord:
         """Register one new version in a transaction of its own."""

@@ -59,6 +59,7 @@ from node.contracts.record_state import (
     serving_members,
 )
 from node.contracts.signers import acting_names
+from node.fhir.search_facts import SearchFacts
 from node.member.context import MemberContext
 from node.member.custodian import Custodian
 from node.member.followers import CommittedBlock, unfinished_of
@@ -69,6 +70,7 @@ from node.records.labels import CHAIN_LENGTH_MAX, group_tags, marks_to_cover, su
 from node.records.lost_exclusions import LostExclusions, Outline, has_returned
 from node.vault.data_keys import DataKeys
 from node.vault.errors import DataKeyDamagedError, VaultError
+from node.vault.recent import Recent
 from node.vault.vault import Vault
 from node.views.people import all_patients
 from node.views.rendering import chain
@@ -82,6 +84,7 @@ log = logging.getLogger("caretrace.custody")
 
 ALL_READ = b"all records have their facts"
 """Names the note that ``KnownRecords`` has read all records. Remove it when a lost one returns: it may lack facts."""
+JUST_FILED_MAX = 16_384
 _DIGITS = "abcdefghijklmnopqrstuvwxyz234567"
 
 
@@ -101,14 +104,19 @@ def transactions_at(ledger: Ledger, height: int) -> list[Transaction]:
 
 
 class HeldRecords:
-    """The records that one member holds according to the ledger. All methods block on the disk."""
+    """The records that one member holds according to the ledger. All methods block on the disk.
+
+    Attributes:
+        just_filed: the facts of new records, until ``search_index`` takes them. That saves opening these records.
+    """
 
     def __init__(self, custodian: Custodian, ledger: Ledger, vault: Vault, data_keys: DataKeys) -> None:
         """Look at one member's custody."""
         self._custodian = custodian
         self._ledger = ledger
         self._vault = vault
-        self._data_keys = data_keys
+        self.data_keys = data_keys
+        self.just_filed = Recent[bytes, SearchFacts](JUST_FILED_MAX)
         self._from_state: tuple[int, tuple[str, ...], list[bytes]] | None = None
 
     def after(self, record: bytes | None) -> Iterator[bytes]:
@@ -141,7 +149,7 @@ class HeldRecords:
         Raises:
             BlobError, SealError, VaultError: it is damaged or missing, or the vault cannot be reached.
         """
-        data_key = self._data_keys.get(record)
+        data_key = self.data_keys.get(record)
         ciphertext = self._vault.pieces(*self.place(record, entry, location))
         return decrypt_stream(data_key.key, ciphertext, entry.commitment)
 
@@ -156,11 +164,11 @@ class HeldRecords:
         Raises:
             SealError: this member does not know it.
         """
-        return self._data_keys.locate(record, entry.pointer, entry.commitment)
+        return self.data_keys.locate(record, entry.pointer, entry.commitment)
 
     def note_return(self) -> None:
         """Note that a lost record returns, so that the node reads its facts at the next start."""
-        self._data_keys.forget_known(ALL_READ)
+        self.data_keys.forget_known(ALL_READ)
 
     def kept(self, record: bytes) -> "KeptRecord | None":
         """Return the location of a record, and what this member knows about it; None if it does not keep it."""
@@ -174,7 +182,7 @@ class HeldRecords:
 
     def has_returned(self, record: bytes) -> bool:
         """Tell whether a lost version was sent again, and is here as a later version."""
-        return has_returned(self._ledger.state, self._data_keys, record, self.knowledge().outline)
+        return has_returned(self._ledger.state, self.data_keys, record, self.knowledge().outline)
 
     def must_erase(self, record: bytes) -> bool:
         """Tell whether this member still has to carry out the erasure of a record."""
@@ -183,7 +191,7 @@ class HeldRecords:
 
     def knowledge(self) -> "Knowledge":
         """Return what this member knows now, for a request about several records."""
-        return Knowledge(self._ledger.state, self._data_keys, self._custodian.member)
+        return Knowledge(self._ledger.state, self.data_keys, self._custodian.member)
 
     def _holds(self, subject: bytes) -> bool:
         entry = RECORDS.get(self._ledger.state, subject)
@@ -248,13 +256,17 @@ class Knowledge:
         """
         entry = RECORDS.get(self._state, record)
         assert entry is not None, "the caller has found the record"
-        if not self._member or acts_for(self._member, entry.custodian, self._state) or self._data_keys.has(record):
+        if not self._member or acts_for(self._member, entry.custodian, self._state) or self._has_copy(record, entry):
             with suppress(SealError):
                 return self.kept(record).known
         together = self._links(entry.patient).together(self._state, record)
         if not (marks := marks_in(entry.tags)) and not together:
             return None
         return replace(load_known(self._state, record, entry), together=together, marks=marks, is_partial=True)
+
+    def _has_copy(self, record: bytes, entry: RecordEntry) -> bool:
+        holders = load_holders(self._state, record, entry)
+        return bool(own_holders(self._state, holders, self._member)) and self._data_keys.has(record)
 
     def kept(self, record: bytes) -> KeptRecord:
         """Return the location of a record, and what this member knows about it.

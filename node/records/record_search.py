@@ -11,12 +11,10 @@ For a chart, it tells on the same terms which records are paperwork, and which h
 import heapq
 import logging
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from functools import cache, partial
 from itertools import chain as joined
 from itertools import islice
-from threading import Lock
 from typing import Annotated, NamedTuple
 
 import msgspec
@@ -41,33 +39,29 @@ from node.contracts.entries import (
 )
 from node.contracts.policy import RecordFacts
 from node.contracts.protocol import version_in_force
-from node.contracts.record_state import days_within, load_holders, load_kinds, load_versions, serving_members
+from node.contracts.record_state import load_holders, load_versions, serving_members
 from node.contracts.signers import validity
-from node.fhir.elements import R4_TYPES, FhirError
-from node.fhir.file_formats import UNREADABLE, resource_in_pieces
-from node.fhir.file_text import PDF
-from node.fhir.relevance import Relevance, relevance_of
+from node.fhir.elements import FhirError
+from node.fhir.relevance import Relevance
 from node.fhir.search import (
     ADDED,
     DATES,
     DOCUMENT,
     LETTERS,
-    Dates,
-    Span,
     Timing,
-    dates_of,
     may_be_filed_so,
-    span_of_days,
 )
-from node.fhir.unsearched import ALL_KINDS, unsearched_kinds
+from node.fhir.search_facts import SearchFacts
 from node.member.context import MemberContext
 from node.member.peer_service import PeerService
 from node.member.threads import in_thread
 from node.records.clearance import DENIED, MISFILED, SILENT, Clearance
-from node.records.held_records import HeldRecords, read_details
+from node.records.held_records import HeldRecords
+from node.records.search_index import Line, SearchIndex
 from node.vault.errors import VaultError, VaultUnreachableError
+from node.vault.recent import Recent
 from node.views.access import Treatment
-from node.views.rendering import chain, show_time_ms
+from node.views.rendering import show_time_ms
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.custody")
@@ -139,8 +133,8 @@ RELEVANCE_SERVICE: PeerService[RelevanceRequest, _Relevances] = PeerService(
 )
 FIRST = -(1 << 50)
 """The position of a letter that may hold facts of the wanted type, so that the first page names it."""
-LINES_MAX = 100_000
-"""How many records are kept in memory. The patients who were searched longest ago are dropped first."""
+CURSORS_MAX = 32
+"""So many searches can go on where their last page has stopped."""
 
 _Knowledge = Callable[[bytes], RecordFacts | None]
 
@@ -152,33 +146,37 @@ class Selection(NamedTuple):
     unsorted: list[Match]
 
 
-@dataclass(slots=True, kw_only=True)
-class _Line:
-    """What never changes about a record. ``filed`` becomes exact, and the rest known, when needed."""
+class _Waiting(NamedTuple):
+    """A record that may match, and the lowest position that it can have. ``found`` is set once that is exact."""
 
-    record: bytes
+    position: int
     name: str
-    custodian: str
-    added_ms: int
-    categories: tuple[str, ...]
-    filed: Span
-    has_days: bool = False
-    kind: str | None = None
-    dates: Dates | None = None
-    unsearched: frozenset[str] = frozenset()
-    relevance: Relevance | None = None
+    line: Line
+    found: Match | None = None
+
+
+class _Cursor(NamedTuple):
+    """Those of ``lines`` that may come behind a rank, as a heap. It has no decision about a reader's rights."""
+
+    lines: Sequence[Line]
+    after: tuple[int, str] | None
+    waiting: list[_Waiting]
 
 
 class Catalogue:
-    """Selects and sorts a patient's records for a practitioner, here and at the other custodians."""
+    """Selects and sorts a patient's records for a practitioner, here and at the other custodians.
+
+    Attributes:
+        index: the types and dates of the records. A node runs it as a follower.
+    """
 
     def __init__(self, context: MemberContext, held: HeldRecords, clearance: Clearance) -> None:
         """Search the records in ``held``."""
         self._context = context
         self._held = held
         self._clearance = clearance
-        self._lines: dict[bytes, list[_Line]] = {}
-        self._listing = Lock()
+        self.index = SearchIndex(context, held)
+        self._cursors = Recent[SearchRequest, _Cursor](CURSORS_MAX)
 
     async def select(self, request: SearchRequest) -> Selection:
         """Ask all custodians of a patient, and merge their answers.
@@ -192,7 +190,7 @@ class Catalogue:
 
         async def ask(member: str) -> None:
             if member == self._context.member:
-                answer = await in_thread(self._own, request, timing, reads_only=True)
+                answer = await self._of_own(request, timing)
             else:
                 answer = await self._of_peer(member, request)
             if answer is None:
@@ -205,6 +203,11 @@ class Catalogue:
             for member in {present_name(name, state) for name in CUSTODIANS.get(state, request.patient)}:
                 nursery.start_soon(ask, member)
         return Selection(heapq.nsmallest(request.limit, selection.found, _rank), selection.unsorted)
+
+    async def _of_own(self, request: SearchRequest, timing: Timing) -> list[Match] | None:
+        found = await in_thread(self._own, request, timing, reads_only=True)
+        self.index.want(request.patient)
+        return found
 
     async def _of_peer(self, member: str, request: SearchRequest) -> list[Match] | None:
         answer = await SEARCH_SERVICE.ask(self._context.peers, member, request)
@@ -229,7 +232,7 @@ class Catalogue:
             return None
         if request.kind not in DATES or not await self._is_readers_member(peer, request):
             return None
-        found = await in_thread(self._own, request, timing, reads_only=True)
+        found = await self._of_own(request, timing)
         # Attack: a member learns the dates of records, and the patient's trail does not show that anybody has looked.
         return tuple(found) if found is not None and await self._is_noted(request) else None
 
@@ -265,14 +268,15 @@ class Catalogue:
     def _own_relevances(self, request: RelevanceRequest) -> _Relevances:
         """Return the relevance of this member's records; None if it cannot open them now. This blocks on the vault."""
         named, names = frozenset(request.records), all_names(self._context.member, self._context.state)
-        lines = [each for each in self._lines_of(request.patient) if each.record in named and each.custodian in names]
+        lines = self.index.lines_of(request.patient)
         is_offered, known = self._offer(request), self._held.knowledge().known
         try:
-            for line in lines:
-                if line.kind is None and is_offered(line.record, lambda _: None):
-                    self._read(line, show_time_ms(line.added_ms))
             return tuple(
-                (each.record, each.relevance) for each in lines if each.relevance and is_offered(each.record, known)
+                (line.record, facts.relevance)
+                for line in lines
+                if line.record in named and line.custodian in names
+                if (facts := line.facts or (is_offered(line.record, lambda _: None) and self._facts(line)))
+                if facts.relevance and is_offered(line.record, known)
             )
         except (SealError, VaultUnreachableError) as error:
             log.error("records cannot be chosen for a chart: %s", error)
@@ -297,93 +301,99 @@ class Catalogue:
     def _own(self, request: SearchRequest, timing: Timing) -> list[Match] | None:
         """Return this member's first records; None if it cannot open them now. This blocks on the vault."""
         try:
-            found = islice(self._in_order(request, timing), request.limit)
-            return heapq.nsmallest(request.limit, joined(found, self._withheld(request, timing)), _rank)
+            found = self._in_order(request, timing)
+            last = found[-1].position if len(found) == request.limit else None
+            return heapq.nsmallest(request.limit, joined(found, self._withheld(request, timing, last)), _rank)
         except (SealError, VaultUnreachableError) as error:
             log.error("records cannot be sorted for a search: %s", error)
             return None
 
-    def _withheld(self, request: SearchRequest, timing: Timing) -> Iterator[Match]:
-        """Yield the records that may match, and whose refusal the reader must learn of. It tells only their years."""
+    def _withheld(self, request: SearchRequest, timing: Timing, last: int | None) -> Iterator[Match]:
+        """Yield the records up to the position ``last`` that may match, and whose refusal the reader must learn of.
+
+        It tells only their years.
+        """
         if not self._clearance.is_restricted(request.patient):
             return
-        state, refusal, known = self._context.state, self._refusals(request), self._held.knowledge().known
-        names = all_names(self._context.member, state)
-        for line in self._lines_of(request.patient):
+        refusal, known = self._refusals(request), self._held.knowledge().known
+        names, after = all_names(self._context.member, self._context.state), _after(request)
+        for line in self.index.lines_of(request.patient):
             is_wanted = line.custodian in names and (not request.records or line.record in request.records)
             if not is_wanted or not may_be_filed_so(line.categories, request.kind, request.category):
                 continue
-            years = span_of_days(*days_within(load_kinds(state, line.record, self._entry(line.record))))
-            position = timing.earliest_position(line.added_ms, years)
-            # With a type, a refused read makes the result incomplete, also at a gateway of 0.6.0.
-            found = None if position is None else Match(position, line.record, request.kind)
-            if found and _is_after(found, request) and refusal(line.record, known) not in ("", *SILENT):
-                yield found
-
-    def _in_order(self, request: SearchRequest, timing: Timing) -> Iterator[Match]:
-        """Yield this member's records in order. Open each only when its years, and then its days, let it be next."""
-        is_offered, exact, known = self._offer(request), set[bytes](), self._held.knowledge().known
-        waiting = list(self._unopened(self._context.member, request, timing, with_letters=True))
-        heapq.heapify(waiting)
-        while waiting:
-            position, name, line = heapq.heappop(waiting)
-            record = line.record
-            if record in exact:
-                found = Match(position, record, line.kind)
-                if _is_after(found, request) and is_offered(record, known):
-                    yield found
+            position = timing.earliest_position(line.added_ms, line.years)
+            if position is None or (after and (position, line.name) <= after) or (last is not None and position > last):
                 continue
-            closer = None
-            if timing.uses_days and not line.has_days:
-                self._read_days(line)
-                closer = _lowest_position(line, request.kind, timing)
-            elif line.kind is not None or is_offered(record, lambda _: None):
-                exact.add(record)
-                closer = self._position(line, request.kind, timing)
-            if closer is not None:
-                heapq.heappush(waiting, (closer, name, line))
+            if refusal(line.record, known) not in ("", *SILENT):
+                # With a type, a refused read makes the result incomplete, also at a gateway of 0.6.0.
+                yield Match(position, line.record, request.kind)
 
-    def _position(self, line: _Line, kind: str, timing: Timing) -> int | None:
-        """Return the exact position of a record; None if it does not match."""
-        added = show_time_ms(line.added_ms)
-        if line.kind is None and not self._read(line, added):
-            # It may match. The reader who tries to open it learns that the result is incomplete.
-            return timing.earliest_position(line.added_ms, line.filed)
-        # Every record has a DocumentReference.
-        if kind not in (line.kind, DOCUMENT):
-            return _lowest_position(line, kind, timing) if kind in line.unsearched else None
-        dates = line.dates if line.dates and line.kind == kind else dates_of({}, kind, added)
-        earliest = timing.earliest_position(line.added_ms, line.filed)
-        return max(timing.position(dates), earliest) if earliest is not None and timing.matches(dates) else None
+    def _in_order(self, request: SearchRequest, timing: Timing) -> list[Match]:
+        """Return this member's first records in order. Look at each only when its years and days let it be next."""
+        is_offered, known, after = self._offer(request), self._held.knowledge().known, _after(request)
+        search = msgspec.structs.replace(request, height=0, after=None, limit=1)
+        lines, cursor = self.index.lines_of(request.patient), self._cursors.take(search)
+        if cursor and after and cursor.lines is lines and (cursor.after is None or cursor.after <= after):
+            waiting = cursor.waiting
+        else:
+            waiting = list(self._unopened(self._context.member, lines, request, timing, with_letters=True))
+            heapq.heapify(waiting)
+        found, kept = list[Match](), list[_Waiting]()
+        while waiting and len(found) < request.limit:
+            each = heapq.heappop(waiting)
+            if each.found is None:
+                line = each.line
+                if not (line.facts or _needs_days(line, timing) or is_offered(line.record, lambda _: None)):
+                    kept.append(each)
+                elif closer := self._closer(line, request.kind, timing):
+                    heapq.heappush(waiting, closer)
+            elif after is None or (each.position, each.name) > after:
+                # Other custodians' records may fill this page, so the next one can begin with any of these.
+                kept.append(each)
+                found += [each.found] if is_offered(each.line.record, known) else []
+        if len(found) == request.limit and not request.records:
+            for each in kept:
+                heapq.heappush(waiting, each)
+            self._cursors.put(search, _Cursor(lines, after, waiting))
+        return found
+
+    def _closer(self, line: Line, kind: str, timing: Timing) -> _Waiting | None:
+        """Return a record with a more exact position; None if it does not match."""
+        if _needs_days(line, timing):
+            self.index.read_days(line)
+            lowest = _lowest_position(line, kind, timing)
+            return None if lowest is None else _Waiting(lowest, line.name, line)
+        facts = self._facts(line)
+        if (position := _position(line, facts, kind, timing)) is None:
+            return None
+        return _Waiting(position, line.name, line, Match(position, line.record, facts.kind if facts else None))
 
     def _by_ledger(self, member: str, request: SearchRequest, timing: Timing) -> list[Match]:
         """Return the records of a member that may match, by what the ledger knows."""
         refusal, known = self._refusals(request), self._held.knowledge().known
-        found = (
-            Match(position, line.record, None) for position, _, line in sorted(self._unopened(member, request, timing))
-        )
+        unopened = self._unopened(member, self.index.lines_of(request.patient), request, timing)
+        found = (Match(each.position, each.line.record, None) for each in sorted(unopened))
         if timing.sorted_by != ADDED:
             return [each for each in found if refusal(each.record, known) not in SILENT]
         later = (each for each in found if _is_after(each, request) and refusal(each.record, known) not in SILENT)
         return list(islice(later, request.limit))
 
     def _unopened(
-        self, member: str, request: SearchRequest, timing: Timing, *, with_letters: bool = False
-    ) -> Iterator[tuple[int, str, _Line]]:
+        self, member: str, lines: Sequence[Line], request: SearchRequest, timing: Timing, *, with_letters: bool = False
+    ) -> Iterator[_Waiting]:
         """Yield a member's records that may match, each with the lowest position that it can have.
 
         A letter may hold facts that its categories do not show. Only its custodian can look without a read.
         """
         named, names = frozenset(request.records), all_names(member, self._context.state)
-        for line in self._lines_of(request.patient):
-            if line.custodian not in names or (named and line.record not in named):
-                continue
+        may_fit = cache(partial(may_be_filed_so, kind=request.kind, wanted_category=request.category))
+        for line in lines:
             is_letter = with_letters and not LETTERS.isdisjoint(line.categories)
-            if is_letter or may_be_filed_so(line.categories, request.kind, request.category):
-                earliest = timing.earliest_position(line.added_ms, line.filed)
-                position = _lowest_position(line, request.kind, timing) if is_letter else earliest
-                if position is not None:
-                    yield position, line.name, line
+            if not (is_letter or may_fit(line.categories)) or (named and line.record not in named):
+                continue
+            earliest = timing.earliest_position(line.added_ms, line.filed) if line.custodian in names else None
+            if earliest is not None:
+                yield _Waiting(FIRST if is_letter and request.kind != DOCUMENT else earliest, line.name, line)
 
     def _offer(self, request: SearchRequest | RelevanceRequest) -> Callable[[bytes, _Knowledge], bool]:
         """Return a function that tells whether a record is current, and the reader may read it by what is known."""
@@ -413,66 +423,15 @@ class Catalogue:
 
         return refusal
 
-    def _lines_of(self, patient: bytes) -> list[_Line]:
-        """Return all records of a patient, the newest first. Only new ones are read from the ledger."""
-        state = self._context.state
-        person = PEOPLE.get(state, patient)
-        with self._listing:
-            known, new = self._lines.pop(patient, []), list[_Line]()
-            newest = person.newest_record if isinstance(person, Patient) else None
-            listed = {line.record for line in known}
-            for record, entry in chain(newest, lambda each: RECORDS.get(state, each), 1 << 40):
-                if record in listed:
-                    break
-                kinds = load_kinds(state, record, entry)
-                filed = span_of_days(*days_within(kinds))
-                new.append(
-                    _Line(
-                        record=record,
-                        name=IdKind.RECORD.id(record),
-                        custodian=entry.custodian,
-                        added_ms=entry.time_ms,
-                        categories=kinds.categories,
-                        filed=filed,
-                    )
-                )
-            while self._lines and sum(map(len, self._lines.values())) > LINES_MAX:
-                del self._lines[next(iter(self._lines))]
-            self._lines[patient] = lines = new + known
-        return lines
-
-    def _read_days(self, line: _Line) -> None:
-        entry = self._entry(line.record)
-        # Without the key of a predecessor, the years on the ledger are all that is known.
-        with suppress(SealError):
-            line.filed = span_of_days(*read_details(entry, self._held.locate(line.record, entry)).days)
-        line.has_days = True
-
-    def _read(self, line: _Line, added: str) -> bool:
-        """Read a record's type and dates, and what else it holds. Return False if the record is damaged."""
+    def _facts(self, line: Line) -> SearchFacts | None:
+        """Return a record's type and dates, and what else it holds; None if the record is damaged."""
         try:
-            pieces = self._held.content(line.record, self._entry(line.record))
-            first = next(filter(None, pieces), b"")
-            # A search does not look into PDFs, so their other pieces are not needed.
-            resource = None if first.startswith(PDF) else resource_in_pieces(joined([first], pieces))
+            return self.index.read_facts(line)
         except VaultUnreachableError:
             raise
         except (BlobError, VaultError) as error:
             log.error("record %s cannot be opened: %s; see caretrace vault verify", line.record.hex(), error)
-            return False
-        except FhirError:  # A name stands twice in it, so the gateway does not show it.
-            line.unsearched, line.kind = ALL_KINDS, ""
-            return True
-        # A file that is no resource stands as a Binary.
-        is_resource = (
-            resource is not None and resource is not UNREADABLE and not isinstance(resource.get("data"), bytes)
-        )
-        stated = str(resource["resourceType"]) if resource and is_resource else ""
-        line.dates = dates_of(resource, stated, added) if resource and stated in DATES else None
-        line.unsearched = unsearched_kinds(resource, line.categories)
-        line.relevance = relevance_of(resource) if resource and is_resource else None
-        line.kind = stated if stated in R4_TYPES else ""
-        return True
+            return None
 
     def _entry(self, record: bytes) -> RecordEntry:
         entry = RECORDS.get(self._context.state, record)
@@ -480,7 +439,24 @@ class Catalogue:
         return entry
 
 
-def _lowest_position(line: _Line, kind: str, timing: Timing) -> int | None:
+def _needs_days(line: Line, timing: Timing) -> bool:
+    return timing.uses_days and line.days is None
+
+
+def _position(line: Line, facts: SearchFacts | None, kind: str, timing: Timing) -> int | None:
+    """Return the exact position of a record; None if it does not match."""
+    earliest = timing.earliest_position(line.added_ms, line.filed)
+    if facts is None or earliest is None:
+        # A damaged record may match. The reader who tries to open it learns that the result is incomplete.
+        return earliest
+    # Every record has a DocumentReference.
+    if kind not in (facts.kind, DOCUMENT):
+        return _lowest_position(line, kind, timing) if kind in facts.unsearched else None
+    dates = facts.dates_for(kind, show_time_ms(line.added_ms))
+    return max(timing.position(dates), earliest) if timing.matches(dates) else None
+
+
+def _lowest_position(line: Line, kind: str, timing: Timing) -> int | None:
     """Return the lowest position that a record can have at its custodian; None if its days do not match."""
     earliest = timing.earliest_position(line.added_ms, line.filed)
     is_letter = kind != DOCUMENT and not LETTERS.isdisjoint(line.categories)
@@ -491,8 +467,12 @@ def _rank(found: Match) -> tuple[int, str]:
     return found.position, IdKind.RECORD.id(found.record)
 
 
+def _after(request: SearchRequest) -> tuple[int, str] | None:
+    return request.after and (request.after[0], IdKind.RECORD.id(request.after[1]))
+
+
 def _is_after(found: Match, request: SearchRequest) -> bool:
-    return request.after is None or _rank(found) > (request.after[0], IdKind.RECORD.id(request.after[1]))
+    return (after := _after(request)) is None or _rank(found) > after
 
 
 # --- Noting who has looked --------------------------------------------------------------------------------------------

@@ -15,6 +15,7 @@ from node.member.followers import CommittedBlock, Follower
 from node.member.threads import in_thread
 from node.records.erasure import destroy
 from node.records.held_records import transactions_at
+from node.records.search_index import erase_search_index
 from node.vault.data_keys import DataKeys
 from node.vault.errors import VaultFullError
 from node.vault.migration import Migration
@@ -146,6 +147,7 @@ class StaleKeys(Follower[bytes]):
                 continue
             if all(each.destroyed_ms is not None for each in own):
                 log.warning("%s holds a key again that it had destroyed, of record %s", member, record.hex())
+                erase_search_index(self._data_keys, entry.patient)
                 destroy(self._vault, self._data_keys, record)
             elif not acts_for(member, entry.custodian, state):
                 self._data_keys.note_copy(record)

@@ -4,7 +4,7 @@ Each is sealed to the member's encryption key, so the files of the store alone o
 """
 
 import logging
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import blake2b
@@ -19,12 +19,13 @@ from caretrace.keys.encryption import (
     SEAL_BYTES,
     Location,
     SealError,
-    open_at_rest,
     open_pointer,
-    seal_at_rest,
+    seal_pointer,
 )
 from caretrace.protocol.codec import UINT_MAX, DecodeError, Form, Uint, Value, encode
 from node.vault.errors import BlobNotFoundError, DataKeyDamagedError, RowDamagedError, VaultError
+from node.vault.own_seals import OwnSeals
+from node.vault.recent import Recent
 from node.vault.rows import NAMES_KEY, PENDING, RECORD, tags_of
 from node.vault.store import SecretRows, Store
 
@@ -60,11 +61,10 @@ KNOWN_MAX, KNOWN_BYTES_MAX = 4096, 1024
 class SealedRows(SecretRows):
     """Rows of one kind whose contents are also sealed to the member's encryption key, and bound to their names."""
 
-    def __init__(self, store: Store, kind: str, encryption_key: bytes, encryption_secrets: Sequence[bytes]) -> None:
+    def __init__(self, store: Store, kind: str, seals: OwnSeals) -> None:
         """Use ``DataKeys.rows``."""
         super().__init__(store, kind)
-        self._public = encryption_key
-        self._secrets = encryption_secrets
+        self._seals = seals
 
     def get(self, name: bytes) -> bytes | None:
         """Return a content; None if there is none.
@@ -77,7 +77,7 @@ class SealedRows(SecretRows):
 
     def put(self, name: bytes, content: bytes) -> None:
         """Store a content. An earlier one is destroyed within a minute."""
-        super().put(name, seal_at_rest(self._public, content, name))
+        super().put(name, self._seals.seal(content, name))
 
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield all names and contents, in no order. Those that do not open are logged and left out."""
@@ -89,7 +89,7 @@ class SealedRows(SecretRows):
 
     def _open(self, name: bytes, sealed: bytes) -> bytes:
         try:
-            return open_at_rest(self._secrets, sealed, name)
+            return self._seals.open(sealed, name)
         except SealError as error:
             raise DataKeyDamagedError(f"{self._name(name)}: {error}") from None
 
@@ -101,20 +101,30 @@ class DataKeys:
         store: their store. Use ``store.together()`` to make several writes one transaction.
     """
 
-    def __init__(self, store: Store, encryption_key: bytes, encryption_secrets: Sequence[bytes]) -> None:
-        """Seal to ``encryption_key``; open with its secret, or with those of keys before it (X25519, 32 bytes each)."""
+    def __init__(
+        self,
+        store: Store,
+        encryption_key: bytes,
+        encryption_secrets: Sequence[bytes],
+        version: Callable[[], int] = lambda: 0,
+    ) -> None:
+        """Seal to ``encryption_key``; open with its secret, or with those of keys before it (X25519, 32 bytes each).
+
+        ``version`` returns the network's protocol version, which decides the form of new seals.
+        """
         self.store = store
+        self._seals = OwnSeals(encryption_key, encryption_secrets, version)
         self._public = encryption_key
         self._secrets = encryption_secrets
         self._copies = SecretRows(store, _COPY)
         self._known_key = b""
-        self._pointers = lru_cache(POINTERS_MAX)(self._location_in)
+        self._pointers = Recent[tuple[bytes, bytes], Location | str](POINTERS_MAX)
         # By the stored bytes, so that a value that was changed or damaged is opened again.
-        self._opened_known = lru_cache(KNOWN_MAX)(self._unseal)
+        self._opened_known = lru_cache(KNOWN_MAX)(self._seals.open)
 
     def rows(self, kind: str) -> SealedRows:
         """Return the sealed rows of a kind, for a feature that must list or erase its secrets."""
-        return SealedRows(self.store, kind, self._public, self._secrets)
+        return SealedRows(self.store, kind, self._seals)
 
     def keep(self, record: bytes, data_key: DataKey) -> None:
         """Store the key of a record whose ciphertext is here.
@@ -175,13 +185,20 @@ class DataKeys:
                 return copy
         return self.open_pointer(pointer, commitment)
 
+    def seal_pointer(self, location: Location, commitment: bytes) -> bytes:
+        """Return the pointer of a new record. It stays open in memory, because the index for searches needs it soon."""
+        pointer = seal_pointer(self._public, location, commitment)
+        self._pointers.put((pointer, commitment), location)
+        return pointer
+
     def open_pointer(self, pointer: bytes, commitment: bytes) -> Location:
         """Return the location that this member, or a predecessor, has registered.
 
         Raises:
             SealError: another member has registered the record.
         """
-        found = self._pointers(pointer, commitment)
+        if (found := self._pointers.get((pointer, commitment))) is None:
+            self._pointers.put((pointer, commitment), found := self._location_in(pointer, commitment))
         if isinstance(found, str):
             raise SealError(found)
         return found
@@ -306,11 +323,11 @@ class DataKeys:
         """Return a secret, which is ``fresh`` if there was none. Two threads that ask at once get the same."""
         with suppress(BlobNotFoundError):
             return self._open(name, subject)
-        self.store.add({name: seal_at_rest(self._public, fresh, subject)})
+        self.store.add({name: self._seals.seal(fresh, subject)})
         return self._open(name, subject)
 
     def _write(self, name: str, secret: bytes, subject: bytes) -> None:
-        self.store.change({name: seal_at_rest(self._public, secret, subject)})
+        self.store.change({name: self._seals.seal(secret, subject)})
 
     def _read(self, record: bytes) -> bytes:
         # Try the final name again at the end, because another thread may have confirmed the record in between.
@@ -323,10 +340,7 @@ class DataKeys:
         try:
             if (sealed := self.store.get(name)) is None:
                 raise BlobNotFoundError(f"{name} is not in this vault")
-            unseal = self._opened_known if may_stay and len(sealed) <= KNOWN_BYTES_MAX else self._unseal
+            unseal = self._opened_known if may_stay and len(sealed) <= KNOWN_BYTES_MAX else self._seals.open
             return unseal(sealed, subject)
         except (RowDamagedError, SealError) as error:
             raise DataKeyDamagedError(f"{name}: {error}") from None
-
-    def _unseal(self, sealed: bytes, subject: bytes) -> bytes:
-        return open_at_rest(self._secrets, sealed, subject)

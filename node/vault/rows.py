@@ -10,6 +10,7 @@ import re
 import struct
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import lru_cache
 from hashlib import blake2b
 from pathlib import Path
 from time import monotonic, sleep  # noqa: TID251 - a thread waits for another process
@@ -56,6 +57,7 @@ def kind_of(name: str) -> str:
     return kind if dash else name.partition(".")[2] or RECORD
 
 
+@lru_cache(maxsize=256)
 def tags_of(kind: str) -> tuple[bytes, bytes]:
     """Return two values between which the tags of a kind lie."""
     prefix = blake2b(kind.encode(), digest_size=4).digest()

@@ -107,13 +107,13 @@ class Store:
         """
         if (group := self._thread.group) and name in group.changes:
             return group.changes[name]
-        with store_errors():
-            has_files, content = self.has_files, self._row(name)
-            if content is None and has_files:
+        has_files, content = self.has_files, self._row(name)
+        if content is None and has_files:
+            with store_errors():
                 # The file may become a row at this moment.
                 in_file, content = self._file(name), self._row(name)
-                return in_file if content is None else content
-            return content
+            return in_file if content is None else content
+        return content
 
     def items(self, kind: str) -> Iterator[tuple[str, bytes]]:
         """Yield the names and contents of one kind, in no order. A row that changes meanwhile may come twice."""

@@ -17,7 +17,7 @@ from cli import study_export
 from node.fhir.elements import faults_in
 from node.research import export_lines, export_parts, exports
 from node.research.loinc_map import LoincMap
-from node.vault import data_keys
+from node.vault import data_keys, own_seals
 from tests.support.cohorts import rule
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
@@ -571,13 +571,13 @@ def test_only_a_consent_that_agrees_to_names_gives_them_and_its_copy_in_fhir_doe
     assert not has_name()
 
 
-def test_each_further_record_costs_its_custodian_two_decryptions_with_its_own_key(own, monkeypatch):
+def test_each_further_record_costs_its_custodian_one_decryption_with_its_own_key(own, monkeypatch):
     def opened():
         calls = []
         with monkeypatch.context() as patch:
-            for name in ("open_at_rest", "open_pointer"):
-                real = getattr(data_keys, name)
-                patch.setattr(data_keys, name, lambda *given, real=real: (real(*given), calls.append(real))[0])
+            for owner, name in ((own_seals, "open_at_rest"), (data_keys, "open_pointer")):
+                real = getattr(owner, name)
+                patch.setattr(owner, name, lambda *given, real=real: (real(*given), calls.append(real))[0])
             own.export()
         return len(calls)
 
@@ -585,7 +585,7 @@ def test_each_further_record_costs_its_custodian_two_decryptions_with_its_own_ke
     before = opened()
     own.file(own.patients[0], *(result(f"more{n}", 10 + n) for n in range(10)))
 
-    assert opened() - before == 2 * 10
+    assert opened() - before == 10  # The data key. The pointer is in memory since the filing.
 
 
 def test_an_export_has_every_patient_although_a_node_keeps_few_of_their_rules_open(own, monkeypatch):

@@ -6,23 +6,32 @@ import { proven, required } from './ledger.js';
 import { ask, post } from './node.js';
 
 const TOGETHER_MAX = 64;
+const GROUPS_AT_ONCE = 4; // They share their blocks, and their round trips to the custodian.
 
 /** Read records, and call `each` as `readRecords` does. The node cites an open emergency where no consent applies. */
 export async function readByLogin(me, records, each) {
-  for (let start = 0; start < records.length; start += TOGETHER_MAX) {
-    const some = records.slice(start, start + TOGETHER_MAX).map(({ record }) => record);
-    // The page has chosen these records, not the person. So a refusal is no line in the patient's trail.
-    const { read, refused } = await post(me, '/readings', { records: some, is_search: true });
-    const accesses = [];
-    for (const one of read) {
-      const [opened, error] = await open(me, one).then((found) => [found, null], (failure) => [null, failure]);
-      if (opened) accesses.push(one.permit.access);
-      each(one.permit.record, opened, error);
-    }
-    for (const { record, code, detail } of refused) each(record, null, new Trouble(code, detail));
-    // If this is lost, the trail says that the records were served, but not that they were received.
-    if (accesses.length) post(me, '/received', { accesses }).catch(() => null);
+  const left = records.map(({ record }) => record);
+  const work = async () => {
+    while (left.length) await readGroup(me, left.splice(0, TOGETHER_MAX), each);
+  };
+  // All are awaited, so that no record arrives after the error.
+  for (const result of await Promise.allSettled(Array.from({ length: GROUPS_AT_ONCE }, work))) {
+    if (result.status === 'rejected') throw result.reason;
   }
+}
+
+async function readGroup(me, records, each) {
+  // The page has chosen these records, not the person. So a refusal is no line in the patient's trail.
+  const { read, refused } = await post(me, '/readings', { records, is_search: true });
+  const accesses = [];
+  for (const one of read) {
+    const [opened, error] = await open(me, one).then((found) => [found, null], (failure) => [null, failure]);
+    if (opened) accesses.push(one.permit.access);
+    each(one.permit.record, opened, error);
+  }
+  for (const { record, code, detail } of refused) each(record, null, new Trouble(code, detail));
+  // If this is lost, the trail says that the records were served, but not that they were received.
+  if (accesses.length) post(me, '/received', { accesses }).catch(() => null);
 }
 
 async function open(me, { permit, key, content }) {

@@ -18,6 +18,7 @@ import { recordButton } from './whole_record.js';
 const ORDER = ['allergy', 'condition', 'medication', 'laboratory', 'vital-signs', 'imaging', 'procedure', 'immunization',
   'note', 'document', 'device', 'genetics'];
 const AT_ONCE_MAX = 64;
+const REDRAW_MS = 700; // While records arrive, those that are there are drawn so often.
 // For the records that somebody has opened: the last attempt to open each.
 const UNDER_WAY = new WeakMap();
 
@@ -83,9 +84,17 @@ export class RecordFile {
     // A record that the summary and a list both want is read once: each read is a line in the patient's trail.
     const underWay = UNDER_WAY.get(this.here.opened) ?? UNDER_WAY.set(this.here.opened, new Map()).get(this.here.opened);
     const before = Promise.all(records.map(({ record }) => underWay.get(record)));
-    const opening = before.then(() => openRecords(this.here, records, this.purposeOf, told));
+    let redraw = 0;
+    const onOpened = () => {
+      redraw ||= setTimeout(() => {
+        redraw = 0;
+        this.onChange();
+      }, REDRAW_MS);
+    };
+    const opening = before.then(() => openRecords(this.here, records, this.purposeOf, told, onOpened));
     for (const { record } of records) underWay.set(record, opening);
     const failed = await opening;
+    clearTimeout(redraw);
     told.replaceChildren();
     for (const { record } of records) this.failed.delete(record);
     for (const { record, error } of failed) this.failed.set(record.record, error);
@@ -138,7 +147,7 @@ export function failures({ names }, failed) {
  * Open records, tell how far it is, and return those that failed. What somebody has opened stays in `here.opened` until
  * they sign out or close the page: looking again is no second reading.
  */
-export async function openRecords({ me, names, hospitals, network, opened }, batch, purposeOf, told) {
+export async function openRecords({ me, names, hospitals, network, opened }, batch, purposeOf, told, onOpened = () => {}) {
   const byId = new Map(batch.map((record) => [record.record, record]));
   const unread = batch.filter(({ record }) => !opened.has(record));
   const bar = h('progress', { max: unread.length, value: 0, 'aria-label': words('app.loading') });
@@ -149,6 +158,7 @@ export async function openRecords({ me, names, hospitals, network, opened }, bat
   const each = (record, read, error) => {
     if (error) failed.push({ record: byId.get(record), error });
     else opened.set(record, read);
+    if (!error) onOpened();
     done += 1;
     bar.value = done;
     line.textContent = words('records.progress', { done, count: unread.length });

@@ -16,8 +16,8 @@ def provider() -> Iterator[OpenIdProvider]:
 
 
 @pytest.fixture
-def chain(tmp_path: Path) -> Iterator[LiveChain]:
-    live = PresentChain(tmp_path, version=2)
+def chain(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[LiveChain]:
+    live = PresentChain(tmp_path, version=getattr(request, "param", 2))
     live.register(PIA)
     yield live
     live.close()

@@ -9,12 +9,13 @@ import trio
 
 from caretrace.keys import encryption
 from caretrace.protocol.access import RequestReads
-from caretrace.protocol.consent import Exclude
+from caretrace.protocol.consent import Exclude, Grant
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import derived_id
 from node.contracts.entries import ACCESSES
 from node.gateway import token_socket
 from node.logins.confirmations import OwedConfirmations
+from node.logins.messages import READINGS, ReadingRequest, Readings
 from node.member.custodian import PeerUnreachableError, WithheldError
 from node.records import access as custody
 from node.records import fact_index, filing_plan
@@ -110,8 +111,8 @@ async def test_a_read_takes_one_request_to_the_node_and_one_block(owed, north, s
     assert read.json()["identifier"][0]["value"] == "1"
     assert blocks_after(chain, height) == [["access.request/2", "access.served"]]
     assert requests_in(counts) == {"POST /readings": 1}
-    # The pointer, the data key before and after the block, and the reader's copy of the key.
-    assert counts["seals"] == 4
+    # The data key before and after the block, and the reader's copy of the key. The pointer is still in memory.
+    assert counts["seals"] == 3
 
 
 async def test_no_key_leaves_before_the_shared_block_or_after_a_revocation_in_it(owed, north, south, chain) -> None:
@@ -335,9 +336,70 @@ async def test_a_search_opens_few_seals_for_each_record_and_leaves_other_years_s
     everything = await get(f"{SEARCH}&_count=200")
 
     assert (len(newest.json()["entry"]), len(everything.json()["entry"])) == (8, 120)
-    assert for_page <= 4 * 12
-    # The pointer, the data key for sorting and for reading, and the reader's copy of the key.
-    assert counts["seals"] <= 4 * 120 + 2 * 8 + 4
+    assert for_page <= 2 * 8 + 4
+    # The data key, and the reader's copy of it.
+    assert counts["seals"] <= 2 * (120 + 8) + 4
+
+
+@pytest.mark.parametrize("chain", [4], indirect=True)
+@pytest.mark.parametrize("limit", [None, 70], ids=["any number of reads", "a consent that counts them"])
+async def test_the_groups_of_a_page_are_requested_together_unless_their_order_matters(
+    owed, north, south, chain, limit
+) -> None:
+    await file(north, await north.create_patient("N-1"), range(80))
+    chain.do("consent.grant", Grant(OF_SOUTH, limit), [PIA])
+    get, answers = await login(south), []
+
+    async def search() -> None:
+        answers.append(await get(f"{SEARCH}&_count=200&_sort=date"))
+
+    chain.is_holding = True
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(search)
+        await until(lambda: len(chain.held) == (1 if limit else 2))
+        requested = [len(each.arguments.records) for each in chain.held]
+        chain.is_holding = False
+        chain.order_held()
+
+    found = [each["resource"] for each in answers[0].json()["entry"] if each["search"]["mode"] == "match"]
+    assert sorted(requested) == ([64] if limit else [16, 64])
+    assert [each["effectiveDateTime"] for each in found] == sorted(
+        result("", n)["effectiveDateTime"] for n in range(80)
+    )[:limit]
+
+
+@pytest.mark.parametrize("chain", [4], indirect=True)
+async def test_groups_that_a_page_sends_at_once_leave_no_refusal_when_a_consent_runs_out(
+    owed, north, south, chain, nodes
+) -> None:
+    records = [each.rpartition("/")[2] for each in await file(north, await north.create_patient("N-1"), range(6))]
+    chain.do("consent.grant", Grant(OF_SOUTH, 4), [PIA])
+    await login(south)
+    socket, token = token_socket.TokenSocket(nodes["south"].folder / "gateway.sock"), await south.token("ito")
+    height, answers = chain.kept.head.height, []
+
+    async def read(some: list[str]) -> None:
+        request = ReadingRequest(records=tuple(some), is_search=True)
+        answers.append(await socket.ask(token, "POST", READINGS, Readings, body=request))
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(read, records[:3])
+        nursery.start_soon(read, records[3:])
+
+    calls = [each for at in range(height, chain.kept.head.height) for each in transactions_at(chain.kept, at + 1)]
+    assert sorted(len(each.read) for each in answers) == [1, 3]
+    assert [len(each.arguments.records) for each in calls if each.method.name == "access.request/2"] == [3, 1]
+
+
+async def test_a_transaction_of_results_is_written_in_two_transactions_of_the_store(north, nodes) -> None:
+    patient, store = await north.create_patient("N-1"), nodes["north"].store
+    await file(north, patient, range(1))
+    before = store.writes
+
+    await file(north, patient, range(1, 21))
+
+    # The facts, and then keys, contents and the call. A third one removes the call after its commit.
+    assert store.writes - before <= 3
 
 
 async def test_a_post_takes_two_requests_to_the_node(north, counts) -> None:

@@ -56,6 +56,8 @@ OWN_TESTS = {
     "last_hour": "test_the_node_looks_each_second_and_first_after_the_other_tasks_have_started",
     # This one needs an emergency's search.
     "namesakes": "test_sensitive_records_stay_closed_until_every_hospital_has_answered_once",
+    # This one needs a long file.
+    "search_index": "test_a_home_without_an_index_gets_it_in_the_background_once",
     # These need an EHR.
     "source_files": "test_a_node_that_was_stopped_copies_the_files_of_the_consents_that_it_has_missed",
     "source_first": "test_an_emergency_gets_allergies_while_other_files_hang",

@@ -12,7 +12,7 @@ from consensus.engine import Draft
 from node.mempool import Mempool
 from node.metrics import Metrics
 from node.replication.chain import Chain
-from node.replication.driver import BUSY_MS, HOLD_MS, Proposer, decode_bodies
+from node.replication.driver import BUSY_MS, CROWD_CALLS, CROWD_HOLD_MS_MAX, HOLD_MS, Proposer, decode_bodies
 from tests.support.kept_ledger import KeptLedger
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor, service
@@ -174,3 +174,33 @@ def test_a_revocation_stands_before_all_that_came_earlier(primary: Primary) -> N
     assert draft is not None
     drafted, _ = draft
     assert drafted.leaves == (revocation.leaf, earlier.leaf)
+
+
+@pytest.mark.parametrize(
+    ("calls", "block_ms", "pressing", "held_ms"),
+    [
+        (CROWD_CALLS - 1, 30, "", HOLD_MS),
+        (CROWD_CALLS, 30, "", 30),
+        (CROWD_CALLS, 300, "", CROWD_HOLD_MS_MAX),
+        (CROWD_CALLS, 300, "revocation", HOLD_MS),
+        (CROWD_CALLS, 300, "emergency", HOLD_MS),
+    ],
+)
+def test_the_calls_of_a_crowd_wait_for_each_other_unless_one_is_pressing(
+    primary: Primary, calls: int, block_ms: int, pressing: str, held_ms: int
+) -> None:
+    first = primary.add("first")
+    primary.proposer.want(primary.wanted)
+    primary.proposer.draft(1000)
+    primary.mempool.remove([first.id])
+    for number in range(calls - 1):
+        primary.add(f"patient {number}")
+    primary.proposer.on_commit(committed_ms := 1000 + block_ms)
+    primary.proposer.want(primary.wanted)
+    if pressing == "revocation":
+        primary.mempool.add(primary.story.sign("consent.revoke", Revoke(bytes(32)), [Actor("pia")], "north"))
+    elif pressing == "emergency":
+        primary.mempool._is_emergency = lambda _: True
+        primary.add("in an emergency")
+
+    assert primary.proposer.due_ms(committed_ms) == committed_ms + held_ms

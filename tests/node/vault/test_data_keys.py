@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 from nacl.public import PrivateKey
 
+from caretrace.keys import encryption
 from node.vault.data_keys import DataKey, DataKeys
 from node.vault.errors import BlobNotFoundError, DataKeyDamagedError
 from node.vault.store import Store
@@ -23,9 +24,9 @@ def store(tmp_path: Path) -> Iterator[Store]:
         yield opened
 
 
-@pytest.fixture
-def keys(store: Store) -> DataKeys:
-    return DataKeys(store, PUBLIC, (SECRET,))
+@pytest.fixture(params=[4, 5], ids=["with a key agreement", "symmetric"])
+def keys(store: Store, request: pytest.FixtureRequest) -> DataKeys:
+    return DataKeys(store, PUBLIC, (SECRET,), lambda: request.param)
 
 
 def keep_pending(keys: DataKeys, record: bytes) -> None:
@@ -134,3 +135,28 @@ def test_what_was_sealed_to_an_encryption_key_before_opens_and_new_keys_are_seal
 
     assert kept == DATA_KEY
     assert DataKeys(store, new_key, (new_secret,)).get(OTHER_RECORD) == DATA_KEY
+
+
+def test_from_protocol_version_5_on_a_row_needs_no_key_agreement_and_all_earlier_rows_still_open(
+    store: Store, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    version, new_secret = [4], b"n" * 32
+    keys = DataKeys(store, PUBLIC, (SECRET,), lambda: version[0])
+    keys.keep(RECORD, DATA_KEY)
+    version[0] = 5
+    with monkeypatch.context() as patch:
+        patch.setattr(encryption, "_HPKE", None)
+        keys.keep(OTHER_RECORD, DATA_KEY)
+        assert keys.get(OTHER_RECORD) == DATA_KEY
+    old, new = store.get(RECORD.hex()), store.get(OTHER_RECORD.hex())
+    new_key = bytes(PrivateKey(new_secret).public_key)
+    rekeyed, stranger = DataKeys(store, new_key, (new_secret, SECRET)), DataKeys(store, new_key, (new_secret,))
+
+    assert (rekeyed.get(RECORD), rekeyed.get(OTHER_RECORD), len(new)) == (DATA_KEY, DATA_KEY, len(old))
+    assert encryption.open_at_rest((SECRET,), old, RECORD), "as release 0.6.0 opens it"
+    with pytest.raises(DataKeyDamagedError):
+        stranger.get(OTHER_RECORD)
+    for name, wrong in ((RECORD, new), (OTHER_RECORD, new[:-1] + bytes([new[-1] ^ 1])), (OTHER_RECORD, new[:40])):
+        store.change({name.hex(): wrong})
+        with pytest.raises(DataKeyDamagedError):
+            keys.get(name)
