@@ -11,19 +11,20 @@ import os
 import pwd
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from importlib import import_module
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import click
 
 from caretrace.client.errors import CareTraceError, Exit, lower_errors
 from caretrace.client.feedback import Feedback
-from cli.layout import printable
+from cli.layout import VERBOSE, is_brief, is_terminal, printable
 from cli.progress import Progress
+from cli.summary import Mark, Summary
 
 # --- Errors -----------------------------------------------------------------------------------------------------------
 
@@ -103,7 +104,8 @@ _OWN_STYLE = re.compile(r"(\x1b\[(?:[01]|3[123])m|\t)")
 class Answer:
     """The result of a command: ``fields`` with ``--json``, else ``text``; both go to standard output.
 
-    ``note`` goes to standard error. ``data`` replaces the text if the answer is a file.
+    ``note`` goes to standard error. ``data`` replaces the text if the answer is a file. In a terminal, the
+    ``summary`` replaces the part of the text that it was made for, so that nothing is hidden that was added later.
     """
 
     fields: dict[str, Any]
@@ -111,6 +113,35 @@ class Answer:
     note: str = ""
     exit_code: Exit = field(default=Exit.OK)
     data: bytes = b""
+    summary: tuple[str, Callable[[], Summary]] | None = field(default=None, compare=False)
+
+    def summarised(self, summary: Callable[[], Summary]) -> Self:
+        """Return the answer with a summary of its present text. The function is only called in a terminal."""
+        return replace(self, summary=(self.text, summary))
+
+
+def text_of(answer: Answer) -> str:
+    """Return an answer's text for standard output: in a terminal, with its summary."""
+    if not (answer.summary and answer.text and is_terminal() and answer.summary[0] in answer.text):
+        return answer.text
+    full, summarise = answer.summary
+    try:
+        summary = summarise()
+    except CareTraceError:
+        # The command has done its work, and only a name could not be looked up. The full text has all the facts.
+        return answer.text
+    if answer.exit_code is not Exit.OK and summary.mark is Mark.GOOD:
+        summary = replace(summary, mark=Mark.WARNING)
+    text = summary.text() if is_brief() else "\n\n".join(filter(None, (summary.headline(), full)))
+    return answer.text.replace(full, text, 1)
+
+
+def safe_text(text: str) -> str:
+    """Return a text with no control codes except our own styles.
+
+    Attack: a name or a node's answer contains codes that move the cursor and hide text.
+    """
+    return "".join(piece if _OWN_STYLE.fullmatch(piece) else printable(piece) for piece in _OWN_STYLE.split(text))
 
 
 def show(answer: Answer, schema: str, *, as_json: bool) -> None:
@@ -122,9 +153,7 @@ def show(answer: Answer, schema: str, *, as_json: bool) -> None:
         sys.stdout.buffer.write(answer.data)
         sys.stdout.buffer.flush()
     if answer.text:
-        # Attack: a name or a node's answer contains codes that move the cursor and hide text.
-        pieces = _OWN_STYLE.split(answer.text)
-        click.echo("".join(piece if _OWN_STYLE.fullmatch(piece) else printable(piece) for piece in pieces))
+        click.echo(safe_text(text_of(answer)))
     if answer.note:
         click.echo(printable(answer.note), err=True)
 
@@ -172,6 +201,9 @@ class Verb(click.Command):
         """Take click's arguments, an example, and a schema if the command's name does not give it."""
         super().__init__(*args, **kwargs)
         self.params.append(click.Option(["--json", "as_json"], is_flag=True, help="Answer with one JSON object."))
+        self.params.append(
+            click.Option(["--verbose"], is_flag=True, help="In a terminal, show all fields and whole ids.")
+        )
         for param in self.params:
             if isinstance(param.type, click.Choice):
                 param.type = _Words(param.type.choices)
@@ -191,6 +223,7 @@ class Verb(click.Command):
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, print its answer, and return its exit code."""
         as_json = ctx.meta["as_json"] = ctx.params.pop("as_json")
+        ctx.meta[VERBOSE] = ctx.params.pop("verbose")
         schema = _schema_of(ctx)
         try:
             answer = super().invoke(ctx)

@@ -10,19 +10,18 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from functools import partial
-from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
 from urllib.parse import quote
 
 import click
-import msgspec
 from msgspec import structs
 
+from caretrace.answers import consent as answers
 from caretrace.client.consents import end_of_exclusion_call, exclusion_call, grant_call, revocation_call
 from caretrace.client.errors import CareTraceError, usage_error
-from caretrace.client.http import Hex, Json, part_of
-from caretrace.client.lookup import fetch_all, find_acting, find_did, find_id, find_signer
+from caretrace.client.http import Hex, Json, as_answer, part_of
+from caretrace.client.lookup import ask, find_acting, find_did, find_id, find_signer
 from caretrace.client.provisions import ConsentOptions, category, ledger_name, provision_of, purpose, with_tags
 from caretrace.client.receipts import Receipt
 from caretrace.client.resending import call_fields, is_about, look_up_recent, open_calls
@@ -32,7 +31,9 @@ from caretrace.client.times import rfc3339, show_time
 from caretrace.client.wallet import Key, Wallet
 from caretrace.client.writing import Call, await_commit
 from caretrace.keys.did import encode_did, parse_did
-from caretrace.protocol.codes import PLACEHOLDERS, placeholder
+from caretrace.operations import consent as operations
+from caretrace.operations.operation import OfPatient
+from caretrace.protocol.codes import PLACEHOLDERS, PURPOSES, placeholder
 from caretrace.protocol.consent import (
     AnswerRequest,
     AskForConsent,
@@ -51,13 +52,14 @@ from caretrace.protocol.consent import (
 )
 from caretrace.protocol.ids import IdKind, consent_or_exclusion
 from cli.command import Answer, Noun, Verb, read_input
-from cli.consent_text import CONSENT_COLUMNS, consent_row, provision_tree
+from cli.consent_text import CONSENT_COLUMNS, category_words, consent_row, consent_sentence, provision_tree, status_of
 from cli.layout import facts, short, table, to_the_second
 from cli.lookup import HOSPITAL_ENDS_SINCE, actor, people_in, with_names, with_others_in_force
 from cli.options import FILE, OnePerson, any_case, concerned, reading, restricting, signing, writing
 from cli.outbox import calls_table
 from cli.provisions import limits, wanted
 from cli.sealed_research import decide_check
+from cli.summary import Mark, Summary, counted, when
 from cli.times import END
 from cli.writing import write, write_call
 
@@ -194,20 +196,28 @@ def list_consents(session: Session, who: str) -> Answer:
     """
     patient = find_did(session, who)
     look_up_recent(session)
-    fields = fetch_all(session, "/v1/consents", "consents", patient=patient)
-    consents = part_of(fields, "consents", list[Json])
+    page, fields = ask(session, operations.CONSENTS, OfPatient(patient))
     # Over the years, many people have read whose consents have ended.
-    standing = [each for each in consents if each.get("status") in ("active", "pending")]
-    wallet = with_names(session, (did for each in standing for did in people_in(part_of(each, "provision", Json))))
-    rows = [consent_row(wallet, each) for each in consents]
-    ids = {each.get("consent") for each in consents}
+    standing = [each for each in page.consents if each.status in ("active", "pending")]
+    wallet = with_names(session, (did for each in standing for did in people_in(each.provision)))
+    ids = {each.consent for each in page.consents}
     waiting = [kept for kept in open_calls(session.wallet) if is_about(kept, patient, ids)]
-    text = table(CONSENT_COLUMNS, rows, "no consents")
-    if waiting:
-        text += f"\n\nSIGNED, BUT NOT IN FORCE:\n{calls_table(wallet, waiting)}"
-    is_paused = any(each.get("paused_for") for each in consents)
+
+    def summary() -> Summary:
+        active = Counter(each.kind for each in page.consents if status_of(each) == "active")
+        counts = f"{counted(active['consent'], 'consent')} and {counted(active['exclusion'], 'exclusion')}"
+        rows = [[each.consent, status_of(each), consent_sentence(wallet, each)] for each in page.consents]
+        body = table(["ID", "STATUS", "WHAT IT SAYS"], rows, "")
+        return Summary(f"{wallet.shown(patient)} has {counts} in force.", body=body, mark=None)
+
+    text = table(CONSENT_COLUMNS, [consent_row(wallet, each) for each in page.consents], "no consents")
+    is_paused = any(each.paused_for for each in page.consents)
     note = "Paused: this person has changed hospital. To let them continue: caretrace consent follow NAME"
-    return Answer(fields | {"outbox": [call_fields(wallet, kept) for kept in waiting]}, text, note if is_paused else "")
+    fields["outbox"] = [call_fields(wallet, kept) for kept in waiting]
+    listed = Answer(fields, text, note if is_paused else "").summarised(summary)
+    if not waiting:
+        return listed
+    return dataclasses.replace(listed, text=f"{text}\n\nSIGNED, BUT NOT IN FORCE:\n{calls_table(wallet, waiting)}")
 
 
 @consent.command(
@@ -226,13 +236,22 @@ def show(session: Session, consent_id: str, form: str) -> Answer:
     if form == "fhir":
         resource = session.node.get(f"/v1/consents/{quote(found)}/fhir", Json)
         return Answer({"resource": resource}, json.dumps(resource, indent=2))
-    fields = session.node.get(f"/v1/consents/{quote(found)}", Json)
+    shown, fields = ask(session, operations.CONSENT, operations.OneConsent(found))
     left_out = ("provision", "paused", *(name for name in _ONLY_IF_SET if not fields.get(name)))
     pairs = session.wallet.named({name: value for name, value in fields.items() if name not in left_out})
-    pairs |= {"status": "paused"} if fields.get("paused") else {}
-    provision = part_of(fields, "provision", Json)
-    provisions = provision_tree(with_names(session, people_in(provision)), provision, "all")
-    return Answer(fields, f"{facts(pairs.items())}\n\n{provisions}")
+    wallet = with_names(session, people_in(shown.provision))
+    provisions = provision_tree(wallet, shown.provision, "all")
+
+    def summary() -> Summary:
+        status = status_of(shown)
+        sentence = f"This {shown.kind} is {status}. It says: {consent_sentence(wallet, shown)}"
+        details = [short(found), f"made {when(shown.time)}", f"ended {when(shown.ended)}" if shown.ended else ""]
+        body = provisions if shown.provision.provisions or shown.provision.records else ""
+        return Summary(sentence, details, body, Mark.GOOD if status == "active" else Mark.WARNING)
+
+    return Answer(fields, f"{facts((pairs | {'status': status_of(shown)}).items())}\n\n{provisions}").summarised(
+        summary
+    )
 
 
 @consent.command(
@@ -265,7 +284,22 @@ def check(
     text = {name: value for name, value in fields.items() if name != "may_refuse"}
     if who and text.get("code") == "consent.denied":
         text["hint"] = _advice(fields)
-    return Answer(fields, facts(text.items()), note or may_refuse(fields.get("may_refuse")))
+
+    def summary() -> Summary:
+        is_permitted = as_answer(fields, answers.ReadCheck).decision == "permit"
+        reader, why = (
+            session.wallet.shown(question["requester"]),
+            PURPOSES.get(question.get("purpose", ""), "the study"),
+        )
+        sentence = (
+            f"{reader} {'could' if is_permitted else 'could not'} read {short(question['record'])} for {why} now."
+        )
+        body = facts(
+            (name, value) for name, value in text.items() if name not in ("decision", "height") and value != "ok"
+        )
+        return Summary(sentence, body=body, mark=Mark.GOOD if is_permitted else Mark.BAD)
+
+    return Answer(fields, facts(text.items()), note or may_refuse(fields.get("may_refuse"))).summarised(summary)
 
 
 def _advice(decided: Json) -> str:
@@ -371,8 +405,8 @@ def _change_team(
 @concerned
 def list_teams(session: Session, who: str) -> Answer:
     """List a patient's care teams and their members."""
-    fields = session.node.get("/v1/care-teams", Json, patient=find_did(session, who))
-    return Answer(fields, _teams_table(session, part_of(fields, "care_teams", list[Json])))
+    found, fields = ask(session, operations.CARE_TEAMS, OfPatient(find_did(session, who)))
+    return Answer(fields, _teams_table(session, found.care_teams))
 
 
 @team.command("show", example="caretrace consent team show t-mfrgg --node north")
@@ -381,17 +415,13 @@ def list_teams(session: Session, who: str) -> Answer:
 @concerned
 def show_team(session: Session, team_id: str) -> Answer:
     """Show the members of a care team."""
-    fields = session.node.get(f"/v1/care-teams/{quote(find_id(session, IdKind.TEAM, team_id))}", Json)
-    return Answer(fields, _teams_table(session, [fields]))
+    found, fields = ask(session, operations.CARE_TEAM, operations.OneTeam(find_id(session, IdKind.TEAM, team_id)))
+    return Answer(fields, _teams_table(session, [found]))
 
 
-def _teams_table(session: Session, teams: Sequence[Json]) -> str:
-    people = [part_of(each, "practitioners", list[str]) for each in teams]
-    shown = with_names(session, chain.from_iterable(people)).shown
-    rows = [
-        [team.get("team"), list(map(shown, dids)), team.get("changed")]
-        for team, dids in zip(teams, people, strict=True)
-    ]
+def _teams_table(session: Session, teams: Sequence[answers.CareTeam]) -> str:
+    shown = with_names(session, (did for each in teams for did in each.practitioners)).shown
+    rows = [[each.team, [*map(shown, each.practitioners)], each.changed] for each in teams]
     return table(["TEAM", "WITH", "CHANGED"], rows, "no care team")
 
 
@@ -412,14 +442,6 @@ _REQUEST_COLUMNS = [
 ]
 
 
-class _Request(msgspec.Struct):
-    patient: str
-    practitioner: str
-    purpose: str
-    categories: list[str]
-    until: str
-
-
 @click.command(
     "ask",
     cls=Verb,
@@ -435,7 +457,7 @@ class _Request(msgspec.Struct):
 )
 @click.option("--as", "who", metavar="NAME", help="The practitioner who asks.  [the only key in the wallet]")
 @writing
-def ask(
+def ask_patient(
     session: Session,
     patient_name: str,
     code: str,
@@ -487,38 +509,52 @@ def requests(
     """List who asks a patient for a consent, what for, and what was answered, the newest first."""
     if (patient_name is None) is (practitioner_name is None):
         raise usage_error("choose --patient or --practitioner", "--patient PATIENT or --practitioner WHO")
-    fields = fetch_all(
-        session,
-        "/v1/requests",
-        "requests",
+    question = operations.RequestsQuestion(
         patient=find_did(session, patient_name) if patient_name else None,
         practitioner=find_did(session, practitioner_name) if practitioner_name else None,
-        open="true" if is_open else None,
+        open=is_open,
     )
-    listed = part_of(fields, "requests", list[Json])
-    for each in listed:
-        if who and not each.get("words"):
-            each["words"] = _request_reason(session, each, who)
-    return Answer(
-        fields | {"requests": listed},
-        table(_REQUEST_COLUMNS, [_request_row(session, each) for each in listed], "no requests"),
-    )
+    page, fields = ask(session, operations.REQUESTS, question)
+    for each, its_fields in zip(page.requests, fields["requests"], strict=True):
+        if who and not each.words:
+            each.words = its_fields["words"] = _request_reason(session, each, who)
+    text = table(_REQUEST_COLUMNS, [_request_row(session, each) for each in page.requests], "no requests")
+
+    def summary() -> Summary:
+        rows = [[each.request, each.status, _request_words(session.wallet, each)] for each in page.requests]
+        count = sum(each.status == "open" for each in page.requests)
+        body = table(["REQUEST", "STATUS", "WHAT IT ASKS"], rows, "")
+        return Summary(f"{counted(count, 'request')} can be answered.", body=body, mark=None)
+
+    return Answer(fields, text).summarised(summary)
 
 
-def _request_row(session: Session, each: Json) -> list[object]:
+def _request_row(session: Session, each: answers.ConsentRequest) -> list[object]:
     return [
-        *(each["request"], each["status"], session.wallet.shown(str(each["patient"]))),
-        actor(session.wallet, each["practitioner"], each.get("actor_name"), each.get("actor_role")),
-        *(each.get("hospital") or each["member"], each["purpose"], each["categories"] or "all"),
-        *(each["until"], each["ends"], each["words"] or "(sealed)"),
+        *(each.request, each.status, session.wallet.shown(each.patient)),
+        actor(session.wallet, each.practitioner, each.actor_name, each.actor_role),
+        *(each.hospital or each.member, each.purpose, each.categories or "all"),
+        *(each.until, each.ends, each.words or "(sealed)"),
     ]
 
 
-def _request_reason(session: Session, request: Json, who: str) -> str | None:
+def _request_words(wallet: Wallet, each: answers.ConsentRequest) -> str:
+    who = f"{actor(wallet, each.practitioner, each.actor_name, each.actor_role)} at {each.hospital or each.member}"
+    what = f"{wallet.shown(each.patient)}'s {category_words(each.categories)}"
+    why = f'"{each.words}"' if each.words else "The reason is sealed."
+    due = f" Answer by {when(each.ends)}." if each.status == "open" else ""
+    return (
+        f"{who} asks to read {what} for {PURPOSES.get(each.purpose, each.purpose)} until {when(each.until)}.{due} {why}"
+    )
+
+
+def _request_reason(session: Session, request: answers.ConsentRequest, who: str) -> str | None:
     """Decrypt the reason of a request with a person's key, from the receipt that proves who gave it."""
     from caretrace.keys.encryption import Words, find_words
 
-    committed = await_commit(session, part_of(request, "transaction", Hex), time.monotonic())
+    committed = await_commit(
+        session, part_of({"transaction": request.transaction}, "transaction", Hex), time.monotonic()
+    )
     event = committed.event(ConsentRequested)
     about = Words(session.genesis.chain_id, event.patient, event.practitioner)
     sealed = committed.proven.transaction.arguments.words
@@ -551,7 +587,7 @@ def answer_request(
     consent grant.
     """
     request = find_id(session, IdKind.REQUEST, request_id)
-    asked = session.node.get(f"/v1/requests/{quote(request)}", _Request)
+    asked, _ = ask(session, operations.REQUEST, operations.OneRequest(request))
     key = session.key(who) if who else find_signer(session, asked.patient)
     grant, until = None, None
     if is_granted:
@@ -567,7 +603,7 @@ def answer_request(
     )
 
 
-def _requested_provision(asked: _Request, categories: tuple[str, ...], until_s: int) -> Provision:
+def _requested_provision(asked: answers.ConsentRequest, categories: tuple[str, ...], until_s: int) -> Provision:
     return Provision(
         effect="permit",
         period=Period(None, until_s),
@@ -814,31 +850,23 @@ def try_draft(
 def _tried(session: Session, patient: str, draft: Grant | Exclude) -> Answer:
     kind = "exclude" if isinstance(draft, Exclude) else "grant"
     fields = session.node.post_msgpack("/v1/consents/try", draft, Json, patient=patient, kind=kind)
-    readings = part_of(fields, "readings", list[Json])
-    counts = Counter(str(each.get("decision")) for each in readings)
+    readings = as_answer(fields, answers.DraftTrial).readings
+    counts = Counter(each.decision for each in readings)
     summary = {word: counts[word] for word in _DECISIONS}
     said = ", ".join(f"{_DECISIONS[word]} {count}" for word, count in summary.items())
     columns = ["TIME (UTC)", "WHO", "RECORD", "CATEGORY", "PURPOSE", "THEN", "THE DRAFT", "BECAUSE"]
-    wallet = with_names(session, (str(each.get("actor")) for each in readings))
+    wallet = with_names(session, (each.actor for each in readings))
     text = table(columns, [_tried_row(wallet, each) for each in readings], "there are no earlier requests")
-    elsewhere = sorted({member for each in readings for member in each.get("may_refuse") or ()})
+    elsewhere = sorted({member for each in readings for member in each.may_refuse})
     text += f"\n\nof {len(readings)}: {said}" if readings else ""
     return Answer(fields | summary, text, may_refuse(elsewhere))
 
 
-def _tried_row(wallet: Wallet, each: Json) -> list[object]:
+def _tried_row(wallet: Wallet, each: answers.TriedRead) -> list[object]:
+    excluded = f"; but {short(each.excluded_by)}, an exclusion in force, still forbids it" if each.excluded_by else ""
     return [
-        to_the_second(each.get("time")),
-        wallet.shown(str(each.get("actor"))),
-        short(each.get("record")),
-        each.get("category"),
-        each.get("purpose"),
-        "permitted" if each.get("outcome") == "ok" else each.get("code"),
-        _DECISIONS.get(str(each.get("decision"))),
-        f"{each.get('because')}{_still_excluded(each)}",
+        *(to_the_second(each.time), wallet.shown(each.actor), short(each.record), each.category, each.purpose),
+        "permitted" if each.outcome == "ok" else each.code,
+        _DECISIONS.get(each.decision),
+        each.because + excluded,
     ]
-
-
-def _still_excluded(each: Json) -> str:
-    excluded_by = each.get("excluded_by")
-    return f"; but {short(excluded_by)}, an exclusion in force, still forbids it" if excluded_by else ""

@@ -1,172 +1,239 @@
-"""Writes what a consent or an exclusion does: as a row of ``consent list``, and as the tree of ``consent show``."""
+"""Writes what a consent or an exclusion does: as a sentence, as a row of ``consent list``, and as a tree."""
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from caretrace.client.http import Hex, Json, part_of
+import msgspec
+from msgspec import structs
+
+from caretrace.answers.consent import Consent, Provision
+from caretrace.client.http import Hex, part_of
+from caretrace.client.lookup import ask
+from caretrace.client.session import Session
 from caretrace.client.wallet import Wallet
-from caretrace.protocol.codes import ACTIONS, Effect, is_rule_mark, labels_meant
-from cli.layout import facts
+from caretrace.operations.consent import CONSENT, OneConsent
+from caretrace.protocol.codes import ACTIONS, CATEGORIES, PURPOSES, Effect, is_rule_mark, labels_meant
+from caretrace.protocol.ids import IdKind, kind_of_id
+from cli.layout import facts, short
+from cli.lookup import grantees, people_in, with_names
+from cli.summary import counted, listed, when
 
 CONSENT_COLUMNS = ["CONSENT", "STATUS", "EFFECT", "TO", "PURPOSE", "CATEGORY", "LIMITS", "UNTIL", "USES"]
-_PEOPLE = ("practitioners", "members", "roles", "care_teams", "studies")
 _CODES = ("purposes", "categories", "actions")
+_VERBS = {"share": "keep copies of"}
 
 
 class _Clause(NamedTuple):
     """A provision below the root. It applies if all of ``path`` match, from the root's child down to itself."""
 
     is_denial: bool
-    path: tuple[Json, ...]
+    path: tuple[Provision, ...]
 
 
-def consent_row(wallet: Wallet, consent: Json) -> list[object]:
+def status_of(consent: Consent) -> str:
+    """Return the status of a consent, or ``paused``."""
+    return "paused" if consent.paused else consent.status
+
+
+def consent_row(wallet: Wallet, consent: Consent) -> list[object]:
     """Return a consent or an exclusion as a row. Of the clauses among its limits, the last one that matches decides."""
-    root, is_grant = part_of(consent, "provision", Json), consent.get("kind") == "consent"
-    # This is the policy's order: the deepest provision decides, and at equal depth a denial.
-    clauses = sorted(_clauses(root), key=lambda each: (len(each.path), each.is_denial))
-    if is_grant and root.get("effect") == "deny":
-        root, clauses = _as_permit(root, clauses)
+    is_grant = consent.kind == "consent"
+    root, clauses = _root_and_clauses(consent)
     limits = [*_root_words(root, is_grant=is_grant), *_clause_words(wallet, root, clauses, is_grant=is_grant)]
     limits += _other_limits(wallet, consent)
     return [
-        consent.get("consent"),
-        "paused" if consent.get("paused") else consent.get("status"),
+        consent.consent,
+        status_of(consent),
         "permit" if is_grant else "deny",
         _named_people(wallet, root) or "everyone",
-        root.get("purposes") or "all",
-        root.get("categories") or ("?" if consent.get("withheld") else "all"),
+        root.purposes or "all",
+        root.categories or ("?" if consent.withheld else "all"),
         "; ".join(limits),
-        part_of(root, "period", Json).get("end"),
-        consent.get("uses"),
+        root.period.end,
+        consent.uses,
     ]
 
 
-def _clauses(parent: Json, above: tuple[Json, ...] = ()) -> Iterator[_Clause]:
-    for inner in part_of(parent, "provisions", list[Json]):
-        yield _Clause(inner.get("effect") == "deny", (*above, inner))
+def sentence_about(session: Session, consent: str) -> str:
+    """Fetch a consent or an exclusion by its whole id, and say what it does."""
+    found, _ = ask(session, CONSENT, OneConsent(consent))
+    return consent_sentence(with_names(session, [found.patient, *people_in(found.provision)]), found)
+
+
+def consent_sentence(wallet: Wallet, consent: Consent) -> str:
+    """Say what a consent or an exclusion does. It has all that the row has, except the id and the status."""
+    is_grant = consent.kind == "consent"
+    root, clauses = _root_and_clauses(consent)
+    limits = [*_record_words(root), *_clause_words(wallet, root, clauses, is_grant=is_grant)]
+    limits += [f"{counted(consent.uses, 'read')} each"] if consent.uses else []
+    limits += _other_limits(wallet, consent)
+    rule = _rule_words(wallet, consent, root)
+    if (root.effect == "permit") is not is_grant:
+        # Only its clauses have an effect, so the root alone would say the opposite.
+        rule = f"Within limits, {rule}"
+    elif _record_words(root) or consent.withheld:
+        rule = _rule_words(wallet, consent, root, "some of ")
+    return f"{rule}. Limits: {'; '.join(limits)}." if limits else f"{rule}."
+
+
+def _rule_words(wallet: Wallet, consent: Consent, root: Provision, some: str = "") -> str:
+    people, is_grant = [_grantee_words(wallet, each) for each in grantees(root)], consent.kind == "consent"
+    if people:
+        who = f"{listed(people)} {'may' if is_grant else 'may not'}"
+    else:
+        who = "everybody may" if is_grant else "nobody may"
+    last = "and" if is_grant else "or"
+    verbs = listed([_VERBS.get(each, each) for each in root.actions or ACTIONS], last)
+    kinds = category_words(root.categories, last)
+    purposes = listed([PURPOSES.get(each, each) for each in root.purposes], last)
+    words = [who, verbs, f"{some}{wallet.shown(consent.patient)}'s {kinds}", purposes and f"for {purposes}"]
+    words += [
+        f"{word} {when(time)}" for word, time in (("from", root.period.start), ("until", root.period.end)) if time
+    ]
+    return " ".join(filter(None, words))
+
+
+def category_words(categories: Sequence[str], last: str = "and") -> str:
+    """Write ``laboratory results and medicines``, or ``records`` if there is no category."""
+    return listed([CATEGORIES[each].display if each in CATEGORIES else each for each in categories], last) or "records"
+
+
+def _grantee_words(wallet: Wallet, grantee: str) -> str:
+    if (kind := kind_of_id(grantee)) in (IdKind.TEAM, IdKind.STUDY) and kind.is_id(grantee):
+        return f"the {kind.noun} {short(grantee)}"
+    member, _, role = grantee.partition("/")
+    return f"each {role} at {member}" if role else wallet.shown(grantee)
+
+
+def _root_and_clauses(consent: Consent) -> tuple[Provision, list[_Clause]]:
+    root = consent.provision
+    # This is the policy's order: the deepest provision decides, and at equal depth a denial.
+    clauses = sorted(_clauses(root), key=lambda each: (len(each.path), each.is_denial))
+    return _as_permit(root, clauses) if consent.kind == "consent" and root.effect == "deny" else (root, clauses)
+
+
+def _clauses(parent: Provision, above: tuple[Provision, ...] = ()) -> Iterator[_Clause]:
+    for inner in parent.provisions:
+        yield _Clause(inner.effect == "deny", (*above, inner))
         yield from _clauses(inner, (*above, inner))
 
 
-def _as_permit(root: Json, clauses: list[_Clause]) -> tuple[Json, list[_Clause]]:
+def _as_permit(root: Provision, clauses: list[_Clause]) -> tuple[Provision, list[_Clause]]:
     """Turn a grant such as "nobody but west" into one to west, if it has one permit and the columns can show it."""
     permits = [each for each in clauses if not each.is_denial]
     if len(permits) != 1 or len(permits[0].path) != 1:
         return root, clauses
     (inner,) = permits[0].path
-    stated = {name: value for name, value in inner.items() if name != "provisions" and _says(value)}
-    both = {name for name in stated.keys() - {"effect"} if _says(root.get(name)) and root[name] != stated[name]}
-    is_within = all(name in _CODES and {*stated[name]} <= {*root[name]} for name in both)
-    if not is_within or all(any(each.get(kind) for kind in _PEOPLE) for each in (root, inner)):
+    outer, stated = _stated(root), _stated(inner)
+    both = {name for name in stated.keys() & outer.keys() - {"effect"} if outer[name] != stated[name]}
+    is_within = all(name in _CODES and {*getattr(inner, name)} <= {*getattr(root, name)} for name in both)
+    if not is_within or (grantees(root) and grantees(inner)):
         return root, clauses
     denials = (each.path[1:] if each.path[0] is inner else each.path for each in clauses if each.is_denial)
-    return root | stated, [_Clause(True, path) for path in denials]
+    return structs.replace(root, **stated), [_Clause(True, path) for path in denials]
 
 
-def _clause_words(wallet: Wallet, root: Json, clauses: list[_Clause], *, is_grant: bool) -> Iterator[str]:
+def _stated(provision: Provision) -> dict[str, object]:
+    """Return the fields of a provision that say something, without the provisions in it."""
+    return {name: value for name, value in structs.asdict(provision).items() if name != "provisions" and _says(value)}
+
+
+def _clause_words(wallet: Wallet, root: Provision, clauses: Sequence[_Clause], *, is_grant: bool) -> Iterator[str]:
     """Describe the clauses that can change the root's decision, and those that change it back."""
     before = ""
     for is_denial, path in clauses:
-        is_opposite = is_denial is not (root.get("effect") == "deny")
+        is_opposite = is_denial is not (root.effect == "deny")
         if is_opposite or before:
             before = "not" if is_denial is is_grant else {"": "only", "not": "but"}.get(before, "and")
             said = [words for each in path for words in _conditions(wallet, each)]
             yield f"{before} {', '.join(said) or 'anything'}"
 
 
-def _root_words(root: Json, *, is_grant: bool) -> list[str]:
+def _root_words(root: Provision, *, is_grant: bool) -> list[str]:
     """Describe the root's limits that have no column. Unless it says so, a grant is to read, an exclusion for all."""
-    actions = part_of(root, "actions", list[str]) or list(ACTIONS)
+    actions = root.actions or list(ACTIONS)
     is_usual = set(actions) == ({"read"} if is_grant else set(ACTIONS))
-    start = part_of(root, "period", Json).get("start")
     said = [] if is_usual else [f"to {' and '.join(actions)}"]
-    return [*said, *_record_words(root), *([f"from {start}"] if start else [])]
+    return [*said, *_record_words(root), *([f"from {root.period.start}"] if root.period.start else [])]
 
 
-def _conditions(wallet: Wallet, provision: Json) -> list[str]:
+def _conditions(wallet: Wallet, provision: Provision) -> list[str]:
     """Describe each condition of a provision below the root."""
-    lists = [("", _named_people(wallet, provision))]
-    lists += [
-        (word, part_of(provision, name, list[str])) for word, name in zip(("for ", "", "to "), _CODES, strict=True)
+    lists = [
+        ("", _named_people(wallet, provision)),
+        ("for ", provision.purposes),
+        ("", provision.categories),
+        ("to ", provision.actions),
     ]
-    period = part_of(provision, "period", Json)
-    times = [f"{word} {period[name]}" for word, name in (("from", "start"), ("until", "end")) if period.get(name)]
+    period = provision.period
+    times = [f"{word} {time}" for word, time in (("from", period.start), ("until", period.end)) if time]
     return [*(word + " or ".join(values) for word, values in lists if values), *_record_words(provision), *times]
 
 
-def _record_words(provision: Json) -> list[str]:
-    days, records = part_of(provision, "days", Json), part_of(provision, "records", list[str])
-    said = [f"labelled {_label_names(provision)}"] if provision.get("tags") else []
-    said += [f"{len(records)} record{'s' if len(records) > 1 else ''}"] if records else []
-    return said + ([f"records of {days['start'] or '...'} to {days['end'] or '...'}"] if _says(days) else [])
+def _record_words(provision: Provision) -> list[str]:
+    days = provision.days
+    said = [f"labelled {_label_names(provision)}"] if provision.tags else []
+    said += [counted(len(provision.records), "record")] if provision.records else []
+    return said + ([f"records of {days.start or '...'} to {days.end or '...'}"] if _says(days) else [])
 
 
-def _other_limits(wallet: Wallet, consent: Json) -> Iterator[str]:
-    if consent.get("withheld"):
+def _other_limits(wallet: Wallet, consent: Consent) -> Iterator[str]:
+    if consent.withheld:
         yield "conditions are hidden from you"
-    if consent.get("with_names"):
+    if consent.with_names:
         yield "with the patient's name"
-    if most := consent.get("records_max"):
+    if most := consent.records_max:
         yield f"at most {most} record{'' if most == 1 else 's'} each"
-    if consent.get("emergency"):
+    if consent.emergency:
         yield "in emergencies too"
-    if consent.get("delegate"):
-        less = ", without what is hidden from them" if consent.get("delegate_excluded") else ""
-        yield f"by {wallet.shown(str(consent['delegate']))}{less}"
-    if paused := consent.get("paused_for"):
-        yield f"paused for {', '.join(wallet.shown(str(did)) for did in paused)}"
+    if consent.delegate:
+        less = ", without what is hidden from them" if consent.delegate_excluded else ""
+        yield f"by {wallet.shown(consent.delegate)}{less}"
+    if consent.paused_for:
+        yield f"paused for {', '.join(map(wallet.shown, consent.paused_for))}"
 
 
 def _says(value: object) -> bool:
-    return any(value.values()) if isinstance(value, dict) else bool(value)
+    return any(structs.astuple(value)) if isinstance(value, msgspec.Struct) else bool(value)
 
 
-def _named_people(wallet: Wallet, provision: Json) -> list[str]:
-    return [wallet.shown(name) for kind in _PEOPLE for name in part_of(provision, kind, list[str])]
+def _named_people(wallet: Wallet, provision: Provision) -> list[str]:
+    return [*map(wallet.shown, grantees(provision))]
 
 
-def _label_names(provision: Json) -> str:
+def _label_names(provision: Provision) -> str:
     """Name the labels of a provision, without those that another one in it includes."""
-    effect: Effect = "deny" if provision.get("effect") == "deny" else "permit"
-    # A node of an earlier release names none.
-    known = part_of({"labels": provision.get("labels") or []}, "labels", list[str])
+    effect: Effect = "deny" if provision.effect == "deny" else "permit"
     # The label that the user named comes first. Labels for the same thing include each other.
     named, included = list[str](), set[str]()
-    for label in known:
+    for label in provision.labels:
         if label not in included:
             named.append(label)
         included.update(labels_meant(label, effect))
-    tags = part_of(provision, "tags", list[Hex])
-    if any(is_rule_mark(bytes.fromhex(tag)) for tag in tags):
+    if any(is_rule_mark(bytes.fromhex(tag)) for tag in part_of({"tags": provision.tags}, "tags", list[Hex])):
         # The other tags are fillers, and the same labels under the keys of other hospitals.
         return ", ".join(named) or "(unknown to this node)"
-    strange = len(tags) - len(known)
-    if strange:
+    if strange := len(provision.tags) - len(provision.labels):
         named.append(f"({strange} unknown to this node)")
     return ", ".join(named)
 
 
-def provision_tree(wallet: Wallet, provision: Json, name: str, depth: int = 0) -> str:
+def provision_tree(wallet: Wallet, provision: Provision, name: str, depth: int = 0) -> str:
     """Show a provision with all provisions in it."""
-    lines = [f"{'  ' * depth}{name}: {provision.get('effect')}"]
+    lines = [f"{'  ' * depth}{name}: {provision.effect}"]
     lines += [f"{'  ' * depth}  {facts([each])}" for each in _criteria(wallet, provision)]
-    inner = part_of(provision, "provisions", list[Json])
     lines += [
-        provision_tree(wallet, each, f"{_word(provision, each)} {number}", depth + 1)
-        for number, each in enumerate(inner, start=1)
+        provision_tree(wallet, each, f"{'and' if each.effect == provision.effect else 'but'} {number}", depth + 1)
+        for number, each in enumerate(provision.provisions, start=1)
     ]
     return "\n".join(lines)
 
 
-def _word(outer: Json, inner: Json) -> str:
-    return "and" if inner.get("effect") == outer.get("effect") else "but"
-
-
-def _criteria(wallet: Wallet, provision: Json) -> Iterable[tuple[str, object]]:
-    special: dict[str, Callable[[], object]] = {
-        "practitioners": lambda: [wallet.shown(did) for did in part_of(provision, "practitioners", list[str])],
-        "tags": lambda: _label_names(provision),
-    }
-    for field, value in provision.items():
-        if field not in ("effect", "provisions", "labels") and _says(value):
-            yield "labels" if field == "tags" else field, special.get(field, lambda value=value: value)()
+def _criteria(wallet: Wallet, provision: Provision) -> Iterable[tuple[str, object]]:
+    for name, value in _stated(provision).items():
+        if name == "practitioners":
+            yield name, [*map(wallet.shown, provision.practitioners)]
+        elif name == "tags":
+            yield "labels", _label_names(provision)
+        elif name not in ("effect", "labels"):
+            yield name, msgspec.to_builtins(value)

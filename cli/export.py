@@ -54,7 +54,7 @@ from caretrace.protocol.refusals import WITHHELD
 from caretrace.protocol.study import EXPORT_ACTION
 from caretrace.protocol.transaction import sign_body, transaction_id
 from cli.command import Answer, Verb
-from cli.layout import facts, printable, table
+from cli.layout import facts, for_a_file, printable, table
 from cli.options import FOLDER, signing
 from cli.own_log import AccessHistory, answer_list, fetch_repeats, own_query
 from cli.progress import Progress
@@ -220,7 +220,8 @@ class ExportedFile:
             for log in each.logs:
                 name = f"{quote(each.member, safe='')}-{quote(log, safe='')}.proof"
                 write_private(folder / name, msgspec.json.encode(found.proofs[each.member, log]), replace=True)
-        text = click.unstyle(answer_list(self._session, found, "table", is_unfolded=True).text)
+        with for_a_file():
+            text = click.unstyle(answer_list(self._session, found, "table", is_unfolded=True).text)
         listed = found.fields
         for row in listed["looks"]:
             # As in the trail, the line of a study's export names no patient. Released verifiers reject it otherwise.

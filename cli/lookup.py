@@ -9,12 +9,15 @@ from urllib.parse import quote
 
 import msgspec
 
+from caretrace.answers.consent import Provision
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, part_of
-from caretrace.client.lookup import fetch_all, find_id, find_transaction
+from caretrace.client.lookup import ask, find_id, find_transaction
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key, Wallet
 from caretrace.keys.did import encode_did, is_did
+from caretrace.operations.consent import CONSENT, CONSENTS, OneConsent
+from caretrace.operations.operation import OfPatient
 from caretrace.protocol.codes import ROLES
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer
@@ -77,11 +80,16 @@ def with_names(session: Session, people: Iterable[str]) -> Wallet:
     return wallet
 
 
-def people_in(provision: Json) -> Iterator[str]:
+def people_in(provision: Provision) -> Iterator[str]:
     """Return the DIDs that a provision and those in it name."""
-    yield from part_of(provision, "practitioners", list[str])
-    for inner in part_of(provision, "provisions", list[Json]):
+    yield from provision.practitioners
+    for inner in provision.provisions:
         yield from people_in(inner)
+
+
+def grantees(provision: Provision) -> list[str]:
+    """Return the people, members, roles, care teams and studies that a provision itself names."""
+    return [*provision.practitioners, *provision.members, *provision.roles, *provision.care_teams, *provision.studies]
 
 
 def actor(wallet: Wallet, did: object, name: object, role: object) -> str:
@@ -117,7 +125,6 @@ _LEFT: dict[_Kind, tuple[str, str]] = {
 }
 HOSPITAL_ENDS_SINCE = 5
 """From this protocol version on, a hospital can end the rules of a former guardian."""
-_GRANTEES = ("practitioners", "members", "roles", "care_teams", "studies")
 
 
 class _Person(msgspec.Struct):
@@ -157,12 +164,11 @@ def _granted_by_delegates(session: Session, patient: str, signer: str) -> list[J
 
 
 def _in_force(session: Session, patient: str, signer: str, kind: _Kind = "consent") -> list[Json]:
-    consents = part_of(fetch_all(session, "/v1/consents", "consents", patient=patient), "consents", list[Json])
     return [
-        {kind: each["consent"], "delegate": each["delegate"], "to": _grantees(each)}
-        | _ending(session, f"consent {_TO_END[kind]} {each['consent']}", signer)
-        for each in consents
-        if each["kind"] == kind and each["status"] in ("active", "pending")
+        {kind: each.consent, "delegate": each.delegate, "to": grantees(each.provision)}
+        | _ending(session, f"consent {_TO_END[kind]} {each.consent}", signer)
+        for each in ask(session, CONSENTS, OfPatient(patient))[0].consents
+        if each.kind == kind and each.status in ("active", "pending")
     ]
 
 
@@ -174,12 +180,12 @@ def with_others_in_force(session: Session, ended: Answer, kind: _Kind, signer: s
     if kind not in ended.fields:
         return ended  # The user did not wait for the commit.
     try:
-        shown = session.node.get(f"/v1/consents/{quote(ended.fields[kind])}", Json)
-        others = _in_force(session, part_of(shown, "patient", str), signer, kind)
+        shown, _ = ask(session, CONSENT, OneConsent(ended.fields[kind]))
+        others = _in_force(session, shown.patient, signer, kind)
     except CareTraceError as error:
         # It has ended, so an error here must not look as if it had not.
         return replace(ended, note=f"unknown whether another {kind} is about the same people: {error.message}")
-    people = set(_grantees(shown))
+    people = set(grantees(shown.provision))
     same = [each for each in others if not people or not each["to"] or people & set(each["to"])]
     told = replace(ended, fields=ended.fields | {_STILL[kind]: same})
     if same:
@@ -189,13 +195,9 @@ def with_others_in_force(session: Session, ended: Answer, kind: _Kind, signer: s
     if any(not is_did(name) for each in others for name in each["to"]):
         note = f"{kind}s for a whole hospital, a role or a care team may include them too: caretrace consent list"
         told = replace(told, note=note)
-    if kind == "consent" and _permits_copies(part_of(shown, "provision", Json)):
+    if kind == "consent" and "share" in shown.provision.actions:
         told = replace(told, note="\n".join(filter(None, (told.note, _about_copies(session)))))
     return told
-
-
-def _permits_copies(provision: Json) -> bool:
-    return "share" in part_of(provision, "actions", list[str])
 
 
 def _about_copies(session: Session) -> str:
@@ -248,11 +250,6 @@ def _recovery(session: Session, chosen: Json | None, signer: str) -> Json | None
     # While a recovery is pending, the people cannot be changed.
     ending = "patient recover object" if chosen["under_way"] else "patient recover set --party WHO --party WHO"
     return chosen | _ending(session, ending, signer)
-
-
-def _grantees(consent: Json) -> list[str]:
-    provision = part_of(consent, "provision", Json)
-    return [name for kind in _GRANTEES for name in part_of(provision, kind, list[str])]
 
 
 def _ending(session: Session, command: str, signer: str) -> Json:

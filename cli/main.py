@@ -62,9 +62,9 @@ SECTIONS = {
     "For hospital IT, every day": {
         "start": "cli.running:start",
         "stop": "cli.running:stop",
-        "status": "cli.running:status",
-        "health": "cli.running:health",
-        "peers": "cli.running:peers",
+        "status": "cli.status:status",
+        "health": "cli.status:health",
+        "peers": "cli.status:peers",
         "doctor": "cli.doctor:doctor",
         "web": "cli.web:web",
         "gateway": "cli.web:gateway",

@@ -3,6 +3,7 @@
 import json
 import shlex
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence, Sized
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -28,6 +29,7 @@ from cli.options import writing
 from cli.patient_names import FilePatient, compare_patient
 from cli.progress import Progress
 from cli.record_options import adding_again, again_query
+from cli.summary import Mark, Summary, counted
 from node.fhir.bundles import PART_TYPES, BundleEntry, bundle_labels, insert_parts
 from node.fhir.classification import (
     NO_CONTENT,
@@ -88,6 +90,14 @@ _SINGLE_RECORDS_MAX = 16
 _AGAIN = "run the command again: it does not add a record twice"
 _NEW = "new"
 _NOW = {"same": "was here", "older": "a later version is here", "erased": "erased by the patient", "ask": "question"}
+_COUNTED_AS = {
+    "corrects": "corrections",
+    "withdraws": "withdrawn",
+    "is filed more strictly than": "filed more strictly",
+    "moved from": "moved here",
+    "question": "left out: question",
+    "erased by the patient": "left out: erased",
+}
 
 
 class _FilingResult(msgspec.Struct, kw_only=True):
@@ -187,7 +197,20 @@ def import_bundle(
     notes += [f"entry {row['entry']}, {row['title']}: {NOT_COMPARED}" for row in rows if NOT_COMPARED in row["guesses"]]
     notes += _open_points(rows, _import_command())
     text = table(["RECORD", "CATEGORY", "NOW"], shown, "no clinical resources")
-    return Answer(fields | {"questions": len(questions)}, text, "\n".join(notes), Exit.ERROR if questions else Exit.OK)
+    done = Answer(fields | {"questions": len(questions)}, text, "\n".join(notes), Exit.ERROR if questions else Exit.OK)
+    return done.summarised(lambda: _summary(session.wallet.shown(patient), rows))
+
+
+def _summary(patient: str, rows: Sequence[_Row]) -> Summary:
+    """Count the entries by their main category, and by what came of them."""
+    results = [_now(row).removesuffix(f" {row['amends'] or row['moved_from']}") for row in rows]
+    results = [_COUNTED_AS.get(each, each) for each in results]
+    counts, totals = Counter(zip((row["categories"][0] for row in rows), results, strict=True)), Counter(results)
+    kinds, columns = sorted({kind for kind, _ in counts}), sorted(totals, key=lambda each: (each != "added", each))
+    lines = [[kind, *(counts[kind, each] or None for each in columns)] for kind in kinds]
+    sentence = f"Added {totals['added']:,} of {counted(len(rows), 'entry', 'entries')} as new records of {patient}."
+    mark = Mark.WARNING if not rows or any(row["answer"] in ("ask", "erased") for row in rows) else Mark.GOOD
+    return Summary(sentence, body=table(["CATEGORY", *map(str.upper, columns)], lines, ""), mark=mark)
 
 
 def _parse_answer(session: Session, text: str, count: int) -> tuple[int, str]:

@@ -20,7 +20,8 @@ from caretrace.client.http import Json, Node, part_of
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from cli.passphrases import Passphrases
-from cli.running import LOSSES, last_ending
+from cli.running import last_ending
+from cli.status import LOSSES
 from node.config import Home, load_config
 
 REACH_S = 120.0

@@ -1,4 +1,4 @@
-"""Runs a node: ``caretrace start``, ``stop``, ``status``, ``health`` and ``peers``."""
+"""Runs a node: ``caretrace start`` and ``stop``."""
 
 import gc
 import os
@@ -9,19 +9,17 @@ import time
 from contextlib import suppress
 from importlib import import_module
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 import click
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, part_of
-from caretrace.client.session import Session
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.merkle.list_tree import IS_COMPILED
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, as_rendered, load_file
-from cli.command import Answer, Verb, read_input, show
+from cli.command import Answer, Verb, read_input
 from cli.home import (
     PROVE_APPOINTED,
     as_owner,
@@ -32,8 +30,7 @@ from cli.home import (
     running_pid,
     start_holding,
 )
-from cli.layout import facts, table
-from cli.options import FILE, FOLDER, passphrase, reading
+from cli.options import FILE, FOLDER, passphrase
 from cli.passphrases import Passphrases
 from cli.session import home_of
 from node.config import (
@@ -44,9 +41,6 @@ from node.config import (
 
 if TYPE_CHECKING:
     import subprocess
-
-# --- Starting and stopping --------------------------------------------------------------------------------------------
-
 
 _STOP_S = 30.0
 _LOOK_FOR_END_S = 0.05
@@ -221,103 +215,3 @@ def start_in_background(home: Home, output: BinaryIO) -> "subprocess.Popen[bytes
     home.run_folder.mkdir(mode=0o700, exist_ok=True)
     command = [sys.executable, "-P", "-m", "cli.main", "start", "--home", str(home.path)]
     return start_holding(home.pid_file, command, output, home.path)
-
-
-# --- The state of a node ----------------------------------------------------------------------------------------------
-
-
-_WATCH_S = 1.0
-
-
-class _Peer(msgspec.Struct, kw_only=True):
-    name: str
-    connected: bool
-    height: int | None = None
-    latency_ms: float | None = None
-    why: str = ""
-    via: str = ""
-    release: str | None = None
-    newest_protocol: int | None = None
-
-
-@click.command(cls=Verb, example="caretrace status --node north\ncaretrace status --watch")
-@reading
-@click.option("--watch", is_flag=True, help="Repeat every second until interrupted.")
-@click.pass_context
-def status(ctx: click.Context, session: Session, watch: bool) -> Answer:
-    """Show a node's state, and why it is not ready."""
-    while watch:
-        answer = _status_answer(session)
-        if not ctx.meta["as_json"]:
-            click.clear()
-        show(answer, "caretrace.status/1", as_json=ctx.meta["as_json"])
-        time.sleep(_WATCH_S)
-    return _status_answer(session)
-
-
-def _status_answer(session: Session) -> Answer:
-    fields = session.node.get("/v1/status", Json)
-    peers = part_of(fields, "peers", list[_Peer])
-    told = {name: value for name, value in fields.items() if name not in ("peers", "duties")}
-    told["cannot_exchange_records_with"] = told.get("cannot_exchange_records_with") or None
-    if "protocol" in fields:
-        told["protocol"] = _protocol_words(part_of(fields, "protocol", Json))
-    duties = part_of(fields, "duties", list[Json]) if "duties" in fields else []
-    due = table(["DUE", "DO"], [[each.get("what"), each.get("do")] for each in duties], "")
-    return Answer(fields, "\n\n".join(filter(None, (facts(told.items()), _peer_table(peers), due))))
-
-
-def _protocol_words(protocol: Json) -> str:
-    words = f"version {protocol.get('version')}; this node supports up to version {protocol.get('newest')}"
-    upgrade = protocol.get("upgrade")
-    return f"{words}; upgrade to version {upgrade['version']} at {upgrade['at']}" if upgrade else words
-
-
-def _peer_table(peers: list[_Peer]) -> str:
-    rows = [
-        [
-            p.name,
-            f"through {p.via}" if p.via else p.connected,
-            p.height,
-            p.latency_ms,
-            p.release,
-            p.newest_protocol,
-            p.why,
-        ]
-        for p in peers
-    ]
-    return table(["PEER", "CONNECTED", "HEIGHT", "LATENCY MS", "RELEASE", "PROTOCOL", "WHY NOT"], rows, "no peers")
-
-
-@click.command(cls=Verb, example="caretrace peers --node north")
-@reading
-def peers(session: Session) -> Answer:
-    """List the other members' nodes and their connections."""
-    fields = session.node.get("/v1/status", Json)
-    return Answer({"peers": fields.get("peers")}, _peer_table(part_of(fields, "peers", list[_Peer])))
-
-
-LOSSES = ("records_missing", "files_damaged")
-
-
-@click.command(cls=Verb, example="caretrace health --node north && echo well")
-@click.option("--ready", "only_ready", is_flag=True, help="Check only readiness, as /readyz does. Use this in probes.")
-@reading
-def health(session: Session, only_ready: bool) -> Answer:
-    """Check that a node is ready and has lost nothing: exit code 0, or 8 with the reasons."""
-    reasons = session.node.why_not_ready()
-    fields: dict[str, Any] = {"ready": not reasons}
-    if reasons:
-        fields["why_not"] = reasons
-    text = facts(fields.items())
-    if lost := [] if only_ready else _losses(session):
-        fields["lost"] = lost
-        text += "".join(f"\n\n{each.get('what')}\n  do: {each.get('do')}" for each in lost)
-    return Answer(fields, text, exit_code=Exit.UNHEALTHY if reasons or lost else Exit.OK)
-
-
-def _losses(session: Session) -> list[Json]:
-    """Return the duties that name a loss."""
-    status = session.node.get("/v1/status", Json)
-    duties = part_of(status, "duties", list[Json]) if "duties" in status else []
-    return [each for each in duties if each.get("kind") in LOSSES]

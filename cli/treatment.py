@@ -5,17 +5,21 @@ from typing import get_args
 
 import click
 
-from caretrace.client.http import Json, part_of
-from caretrace.client.lookup import find_did, find_signer
+from caretrace.answers.treatment import TreatmentDeclaration, TreatmentEnd
+from caretrace.client.http import Json, as_answer
+from caretrace.client.lookup import ask, find_did, find_signer
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.did import parse_did
+from caretrace.operations.operation import OfPatient
+from caretrace.operations.treatment import TREATMENTS
 from caretrace.protocol.consent import Exclude, ExclusionSet, Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.treatment import TREATMENT_DAYS_MAX, Reason
 from cli.command import Answer, Noun
 from cli.layout import facts, table
 from cli.options import OnePerson, any_case, concerned, reading, restricting
+from cli.summary import Mark, Summary, when
 from cli.times import END, MOMENT
 from cli.writing import write
 
@@ -47,7 +51,15 @@ def declare(session: Session, who: str, reason: str, from_s: int | None, until_s
     start = None if from_s is None else rfc3339(from_s * 1000)
     body = {"patient": find_did(session, who), "reason": reason, "start": start, "end": rfc3339(until_s * 1000)}
     fields = session.node.post("/v1/treatments", body, Json)
-    return Answer(fields, facts(fields.items()))
+    done = as_answer(fields, TreatmentDeclaration)
+
+    def summary() -> Summary:
+        period = f"from {when(done.start)} until {when(done.end)}"
+        sentence = f"{done.member} treats {session.wallet.shown(done.patient)} {period}."
+        mark = Mark.WARNING if done.status == "excluded" else Mark.GOOD
+        return Summary(sentence, [done.reason, done.status, "" if done.changed else "declared before"], mark=mark)
+
+    return Answer(fields, facts(fields.items())).summarised(summary)
 
 
 @treatment.command("end", example="caretrace treatment end --patient pia --node south")
@@ -56,8 +68,10 @@ def declare(session: Session, who: str, reason: str, from_s: int | None, until_s
 def end(session: Session, who: str) -> Answer:
     """End the treatment of a patient at the node's member now, or cancel a planned one."""
     fields = session.node.post("/v1/treatments/end", {"patient": find_did(session, who)}, Json)
-    note = "" if fields.get("changed") else f"{fields.get('member')} had no treatment of this patient."
-    return Answer(fields, facts(fields.items()), note)
+    done = as_answer(fields, TreatmentEnd)
+    note = "" if done.changed else f"{done.member} had no treatment of this patient."
+    sentence = f"{done.member} does not treat {session.wallet.shown(done.patient)} now."
+    return Answer(fields, facts(fields.items()), note).summarised(lambda: Summary(sentence))
 
 
 @treatment.command("list", example="caretrace treatment list --patient pia --node north")
@@ -66,12 +80,11 @@ def end(session: Session, who: str) -> Answer:
 @concerned
 def list_treatments(session: Session, who: str) -> Answer:
     """List the hospitals whose clinicians may read a patient's records because of a treatment."""
-    fields = session.node.get("/v1/treatments", Json, patient=find_did(session, who))
-    found = part_of(fields, "treatments", list[Json])
-    names = ("member", "status", "reason", "start", "end")
-    empty = "no treatment is declared" if fields.get("is_ground") else "on this network, treatments permit no reads"
-    text = table([name.upper() for name in names], [[each.get(name) for name in names] for each in found], empty)
-    may_read = any(each.get("status") != "excluded" for each in found)
+    found, fields = ask(session, TREATMENTS, OfPatient(find_did(session, who)))
+    rows = [[each.member, each.status, each.reason, each.start, each.end] for each in found.treatments]
+    empty = "no treatment is declared" if found.is_ground else "on this network, treatments permit no reads"
+    text = table(["MEMBER", "STATUS", "REASON", "START", "END"], rows, empty)
+    may_read = any(each.status != "excluded" for each in found.treatments)
     return Answer(fields, text, "The patient can object: caretrace treatment object MEMBER" if may_read else "")
 
 

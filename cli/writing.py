@@ -18,6 +18,7 @@ from caretrace.protocol.codec import Value
 from caretrace.protocol.transaction import METHODS
 from cli.command import Answer
 from cli.layout import facts
+from cli.summary import Summary
 
 T = TypeVar("T")
 AnswerFields = Callable[[Receipt], dict[str, Any]]
@@ -69,7 +70,14 @@ def answer(session: Session, transaction: str, started: float, made: AnswerField
         "latency_ms": committed.latency_ms,
     }
     text = facts([*things.items(), ("height", header.height), ("transaction", transaction)])
-    return Answer(place | things, text)
+
+    def summary() -> Summary:
+        # Imported late: only a terminal gets it.
+        from cli.call_sentences import summary_of_call
+
+        return summary_of_call(session, committed, things)
+
+    return Answer(place | things, text).summarised(summary)
 
 
 def confirm_second(told: Json, question: str) -> None:

@@ -8,11 +8,12 @@ from urllib.parse import quote
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
-from caretrace.client.http import Hex, Json, part_of
+from caretrace.client.http import Hex, Json, as_answer, part_of
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.keyfile import KeyFileMissingError
+from caretrace.operations.operation import A, Operation, Q
 from caretrace.protocol.block import CERTIFICATE, HEADER, RESULT
 from caretrace.protocol.codec import DecodeError, encode
 from caretrace.protocol.genesis import Genesis
@@ -26,6 +27,7 @@ from caretrace.protocol.receipt import (
 )
 
 _HEX = re.compile(r"\A[0-9a-f]{1,64}\Z")
+_PARAMETER = re.compile(r"\{(\w+)(?::path)?\}")
 
 
 class _Matches(msgspec.Struct):
@@ -119,6 +121,25 @@ def find_acting(session: Session, who: str | None, signer: str | None) -> tuple[
     # An empty name, as from an unset variable, must not turn a delegate's call into one about themselves.
     patient = encode_did(key.did) if who is None else find_did(session, who)
     return key, patient, None if patient == encode_did(key.did) else parse_did(patient)
+
+
+def ask(session: Session, operation: Operation[Q, A], question: Q) -> tuple[A, Json]:
+    """Return the answer to an operation, with all pages of a list. The fields are the node's: a newer one has more.
+
+    Raises:
+        CareTraceError: the node is not reachable, refused the request, or sent an invalid answer.
+    """
+    method, _, template = operation.name.partition(" ")
+    if method == "POST":
+        fields = session.node.post(template, question, Json)
+    else:
+        query = msgspec.to_builtins(question)
+        path = _PARAMETER.sub(lambda name: quote(str(query.pop(name[1])), safe=""), template)
+        if operation.pages:
+            fields = fetch_all(session, path, *operation.pages, **query)
+        else:
+            fields = session.node.get(path, Json, **query)
+    return as_answer({"next": None} | fields, operation.answer), fields
 
 
 def fetch_all(session: Session, path: str, name: str, cursor: str = "before", **query: object) -> Json:

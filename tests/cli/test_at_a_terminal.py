@@ -1,97 +1,14 @@
 import json
-import os
-import pty
-import select
 import subprocess
-import sys
-import termios
 import tomllib
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from caretrace.keys.keyfile import load_key_file
 from tests.support.operated_nodes import Operated
-from tests.support.patience import until
 from tests.support.program import PROGRAM, caretrace, environment
-
-# Only a program that owns its terminal is sent SIGINT when somebody types Ctrl-C there.
-TAKE_TERMINAL = """
-import fcntl, os, sys, termios
-fcntl.ioctl(0, termios.TIOCSCTTY, 0)
-os.execv(sys.argv[1], sys.argv[1:])
-"""
-
-
-class Terminal:
-    """A command with a terminal of its own, and somebody who types."""
-
-    def __init__(self, *arguments: str, folder: Path, more: Mapping[str, str] | None = None) -> None:
-        self.master, slave = pty.openpty()
-        self.seen = ""
-        self.process = subprocess.Popen(
-            [sys.executable, "-c", TAKE_TERMINAL, *PROGRAM, *arguments],
-            cwd=folder,
-            env=environment(folder, more),
-            stdin=slave,
-            stdout=slave,
-            stderr=slave,
-            start_new_session=True,
-        )
-        os.close(slave)
-
-    def wait_for(self, words: str) -> None:
-        self._read_until(lambda: words in self.seen)
-
-    def type(self, text: str) -> None:
-        os.write(self.master, text.encode())
-
-    def type_unseen(self, text: str) -> None:
-        """Type once the terminal shows nothing (it drops what came before) and the program waits for input.
-
-        Python misses a Ctrl-C in the moment before it begins to read, and then waits for the next one.
-        """
-        self._read_until(lambda: not termios.tcgetattr(self.master)[3] & termios.ECHO and self._sleeps())
-        self.type(text)
-
-    def _sleeps(self) -> bool:
-        _, state = Path(f"/proc/{self.process.pid}/stat").read_text().rsplit(") ", 1)
-        return state.startswith("S")
-
-    def end(self) -> int:
-        """Read to the end; returns the exit code."""
-        self._read_until(lambda: self.process.poll() is not None)
-        while self._read():
-            pass
-        return self.process.returncode
-
-    def _read_until(self, is_so: Callable[[], bool]) -> None:
-        until(lambda: is_so() or (self._read() and is_so()), tell=lambda: self.seen)
-
-    def _read(self) -> bool:
-        ready, _, _ = select.select([self.master], [], [], 0.1)
-        if not ready:
-            return False
-        try:
-            piece = os.read(self.master, 4096)
-        except OSError:
-            return False
-        self.seen += piece.decode(errors="replace")
-        return bool(piece)
-
-
-@contextmanager
-def terminal(*arguments: str, folder: Path, more: Mapping[str, str] | None = None) -> Iterator[Terminal]:
-    opened = Terminal(*arguments, folder=folder, more=more)
-    try:
-        yield opened
-    finally:
-        if opened.process.poll() is None:
-            opened.process.kill()
-            opened.process.wait()
-        os.close(opened.master)
+from tests.support.terminal import terminal
 
 
 def test_a_new_passphrase_is_asked_for_twice_and_never_shown(tmp_path: Path) -> None:

@@ -4,15 +4,18 @@ import random
 from itertools import product
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
+from caretrace.answers.consent import Consent
 from caretrace.protocol.codes import ACTIONS
 from caretrace.protocol.consent import Provision
-from cli.consent_text import CONSENT_COLUMNS, consent_row
+from cli.consent_text import CONSENT_COLUMNS, consent_row, consent_sentence
 from node.contracts.entries import ConsentEntry
 from node.contracts.policy import Request, decide
 from tests.support.json_views import show_provision
 
+WALLET = SimpleNamespace(shown=str)
 VALUES = {
     "members": ("north", "south", "west"),
     "purposes": ("TREAT", "HPAYMT"),
@@ -25,9 +28,14 @@ def rule(effect: str, *inner: Provision, **fields: tuple[str, ...]) -> Provision
     return Provision(effect=effect, provisions=inner, **fields)
 
 
+def consent_of(root: Provision, kind: str = "consent", **more: object) -> Consent:
+    unset = dict.fromkeys(("uses", "records_max", "delegate", "dated", "ended"))
+    fields = {"consent": "c-a", "kind": kind, "patient": "pia", "status": "active", "emergency": False, "height": 1}
+    return msgspec.convert(unset | fields | {"time": "", "provision": show_provision(root)} | more, Consent)
+
+
 def row_of(root: Provision, kind: str = "consent") -> dict:
-    shown = {"kind": kind, "provision": show_provision(root)}
-    return dict(zip(CONSENT_COLUMNS, consent_row(SimpleNamespace(shown=str), shown), strict=True))
+    return dict(zip(CONSENT_COLUMNS, consent_row(WALLET, consent_of(root, kind)), strict=True))
 
 
 @pytest.mark.parametrize(
@@ -92,3 +100,39 @@ def test_a_reader_of_the_row_decides_as_the_policy_does(kind: str, effect: str) 
             asked = Request(member=member, purpose=purpose, category=category, action=action, **fields)
             is_decided = decide([(b"c", entry)], asked).reason in ("granted", "excluded")
             assert applies(row, {member, purpose, category, action}) is is_decided, (row, asked)
+
+
+READ = {"actions": ("read",), "purposes": ("TREAT",)}
+
+
+@pytest.mark.parametrize(
+    ("consent", "sentence"),
+    [
+        (
+            consent_of(rule("permit", roles=("south/nurse",), categories=("laboratory", "medication"), **READ), uses=1),
+            "each nurse at south may read pia's laboratory results and medicines for treatment. Limits: 1 read each.",
+        ),
+        (
+            consent_of(rule("permit", rule("deny", categories=("note",)), members=("south",), **READ)),
+            "south may read pia's records for treatment. Limits: not note.",
+        ),
+        (
+            consent_of(rule("permit", members=("south",), records=(bytes(32),), **READ)),
+            "south may read some of pia's records for treatment. Limits: 1 record.",
+        ),
+        (
+            consent_of(rule("deny", rule("permit", members=("west",)), rule("permit", members=("east",)), **READ)),
+            "Within limits, everybody may read pia's records for treatment. Limits: only west; and east.",
+        ),
+        (
+            consent_of(rule("deny", categories=("genetics",)), "exclusion", emergency=True),
+            "nobody may read, correct or keep copies of pia's genetic analyses. Limits: in emergencies too.",
+        ),
+        (
+            consent_of(rule("deny", members=("south", "west"), actions=("read",)), "exclusion"),
+            "south and west may not read pia's records.",
+        ),
+    ],
+)
+def test_the_sentence_says_who_may_do_what_and_names_each_limit(consent: Consent, sentence: str) -> None:
+    assert consent_sentence(WALLET, consent) == sentence

@@ -13,7 +13,7 @@ ROWS = [["a-mfrggzdfmztwq2lk", "unconscious after a fall, brought in by ambulanc
 
 
 def on_terminal(monkeypatch: pytest.MonkeyPatch, width: int) -> list[str]:
-    monkeypatch.setattr(layout, "_terminal_width", lambda: width)
+    monkeypatch.setattr(layout, "terminal_width", lambda: width)
     return click.unstyle(table(COLUMNS, ROWS, "none")).splitlines()
 
 

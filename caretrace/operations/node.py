@@ -1,0 +1,19 @@
+"""What a client asks a node about the node itself, and about the newest blocks."""
+
+from msgspec import Struct
+
+from caretrace.answers.network import BlockList
+from caretrace.answers.status import Status
+from caretrace.operations.operation import NoQuestion, Operation
+
+
+class BlocksQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """How many blocks below the height ``before`` to list, and how many calls of each to examine."""
+
+    before: int | None = None
+    limit: int = 5
+    calls: int = 20
+
+
+STATUS = Operation("GET /v1/status", NoQuestion, Status)
+BLOCKS = Operation("GET /v1/blocks", BlocksQuestion, BlockList)

@@ -1,0 +1,135 @@
+"""Says in a sentence what a committed call has done, for the answer in a terminal."""
+
+from collections.abc import Iterator
+from string import Formatter
+
+from caretrace.client.http import Json
+from caretrace.client.receipts import Receipt
+from caretrace.client.session import Session
+from caretrace.client.times import moment_of
+from caretrace.keys.did import encode_did
+from caretrace.protocol.block import single_events
+from caretrace.protocol.ids import kind_of_id
+from cli.consent_text import sentence_about
+from cli.layout import facts, short
+from cli.lookup import with_names
+from cli.summary import Summary, counted, when
+
+SENTENCES = {
+    "access.ask": "{patient} has your request, and can answer it for 14 days.",
+    "access.emergency": "An emergency is open for {patient}. The patient and the hospitals are informed.",
+    "access.review": "The emergency is reviewed.",
+    "access.vouch": "{practitioner} may open one emergency for {patient} within 15 minutes.",
+    "consent.answer": "The request is granted.",
+    "consent.change_care_team": "{patient}'s care team is saved.",
+    "consent.end_exclusion": "The exclusion has ended.",
+    "consent.exclude": "The exclusion is set.",
+    "consent.follow": "{patient}'s consents for {practitioner} now apply at {member}.",
+    "consent.grant": "The consent is granted.",
+    "consent.revoke": "The consent is revoked.",
+    "consent.set_research_rule": "The choice about research is saved.",
+    "identity.appoint_guardian": "{delegate} is a guardian of {patient} until {until_s}: {scopes}.",
+    "identity.choose_member": "{patient} has changed hospital.",
+    "identity.confirm_recovery": "The new key of {patient} is confirmed.",
+    "identity.delegate": "{delegate} may act for {patient} until {until_s}: {scopes}.",
+    "identity.end_delegation": "The delegation from {patient} to {delegate} has ended.",
+    "identity.end_guardianship": "{delegate} is no longer a guardian of {patient}.",
+    "identity.enrol_practitioner": "{practitioner} is enrolled as {role} until {valid_until_s}.",
+    "identity.finish_recovery": "{patient} has new keys.",
+    "identity.link": "The files are linked.",
+    "identity.object_to_recovery": "The key recovery is stopped.",
+    "identity.register_patient": "{patient} is registered as a patient.",
+    "identity.revoke_practitioner": "The enrolment of {practitioner} has ended.",
+    "identity.rotate_key": "The keys are replaced.",
+    "identity.set_recovery": "{patient}'s choice of who may recover the key is saved.",
+    "identity.start_recovery": "A key recovery for {patient} has started.",
+    "identity.unlink": "The link has ended.",
+    "network.evidence": "The evidence is on the ledger.",
+    "network.propose": "The change is proposed.",
+    "network.replace_keys": "The member's keys are replaced.",
+    "network.set_officers": "The member's officers are replaced.",
+    "network.take_seat": "The member has taken its seat.",
+    "network.vote": "The vote for the proposal is counted.",
+    "product.commission": "The units are registered.",
+    "product.correct_lot": "The series now belongs to lot {lot}.",
+    "product.decommission": "The units are out of use.",
+    "product.derive": "The lot's sources are registered. Their recalls now reach it.",
+    "product.dispense": "The goods are given out.",
+    "product.expose_serial": "The ledger has the proof that two units have the same serial number.",
+    "product.pack": "The container is closed.",
+    "product.quarantine": "The units are in quarantine.",
+    "product.recall": "The recall is in force.",
+    "product.receive": "The shipment is received.",
+    "product.resolve": "The finding is on the ledger.",
+    "product.scan": "The scan is on the ledger.",
+    "product.send_back": "The goods are sent back.",
+    "product.ship": "The goods are shipped.",
+    "product.split": "The goods are taken out of the shipment.",
+    "product.take_back": "The unit is back, in quarantine.",
+    "product.uncommission": "The series is removed.",
+    "product.undo": "The units are back in stock.",
+    "product.unpack": "The container is open.",
+    "record.amend": "The record is corrected. Both versions stay.",
+    "record.hold": "The member may fetch its copy.",
+    "record.refuse_correction": "The correction is refused. The patient can read why.",
+    "record.register": "The record is added to {patient}'s file.",
+    "record.request_correction": "The request for a correction is waiting at the hospital.",
+    "record.retained": "The member keeps the record until {until_s}.",
+    "study.approve": "Version {version} of the study is approved.",
+    "study.register": "The study is registered.",
+    "study.return_results": "The finding is returned.",
+    "study.stop": "The study is stopped.",
+    "study.withdraw": "The patient has left the study.",
+    "treatment.declare": "The treatment of {patient} is declared until {end_s}.",
+    "treatment.end": "The treatment of {patient} has ended.",
+}
+"""By method, without its version. A placeholder is a field of the call, or else of its events."""
+NEGATIVES = {
+    "consent.answer": ("grant", "The request is declined."),
+    "consent.set_research_rule": ("rule", "The research rule has ended."),
+    "network.vote": ("approve", "The vote against the proposal is counted."),
+    "product.receive": ("accept", "The shipment is refused, and goes back."),
+}
+"""The sentence of a call in which this field is false or nil."""
+_PEOPLE = ("patient", "delegate", "practitioner")
+
+
+def summary_of_call(session: Session, receipt: Receipt, things: Json) -> Summary:
+    """Say what a call has done. ``things`` are the fields of its answer; those that the sentence lacks follow it."""
+    method = receipt.method.partition("/")[0]
+    template = SENTENCES.get(method, "The call is on the ledger.")
+    if method in NEGATIVES and not getattr(receipt.proven.transaction.arguments, NEGATIVES[method][0], True):
+        template = NEGATIVES[method][1]
+    names = [name for _, name, _, _ in Formatter().parse(template) if name]
+    sentence = template.format_map({name: _words(session, receipt, name) for name in names})
+    said = {name.removesuffix("_s") for name in names}
+    ids = {name: value for name, value in things.items() if isinstance(value, str) and kind_of_id(value)}
+    if method.startswith("consent.") and (rule := ids.get("consent") or ids.get("exclusion")):
+        is_ended = method in ("consent.revoke", "consent.end_exclusion")
+        words = sentence_about(session, rule)
+        sentence, said = f"{sentence} It said: {words}" if is_ended else words, {"until"}
+    hospitals = len(session.epochs.of(receipt.proven.header.epoch).validators)
+    details = [
+        *(short(value) if len(ids) == 1 else f"{name} {short(value)}" for name, value in ids.items()),
+        f"tx {short(receipt.transaction)}",
+        f"block {receipt.height:,}, signed by {len(receipt.validators)} of {counted(hospitals, 'hospital')}",
+    ]
+    rest = {name: value for name, value in things.items() if name not in ids.keys() | said and value != []}
+    return Summary(sentence, details, facts(session.wallet.named(rest).items()))
+
+
+def _words(session: Session, receipt: Receipt, name: str) -> str:
+    value = next(_values(receipt, name), None)
+    if value is None:
+        return f"the {name}"
+    if name in _PEOPLE and isinstance(value, bytes):
+        return with_names(session, [encode_did(value)]).shown(encode_did(value))
+    if isinstance(value, tuple):
+        return ", ".join(map(str, value))
+    return when(moment_of(value * 1000)) if name.endswith("_s") and isinstance(value, int) else str(value)
+
+
+def _values(receipt: Receipt, name: str) -> Iterator[object]:
+    for source in (receipt.proven.transaction.arguments, *single_events(receipt.proven.outcome)):
+        if (value := getattr(source, name, None)) is not None:
+            yield value
