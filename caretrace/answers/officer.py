@@ -209,11 +209,12 @@ class OfficerCases(Struct, kw_only=True):
 
 
 class InboxCounts(Struct, kw_only=True):
-    """The emergencies to judge, the open complaints, and the ``changes`` of log and tables since the node started."""
+    """The open emergencies, complaints and patients' requests, and the ``changes`` of log and tables in this run."""
 
     emergencies: int
     complaints: int
     changes: int
+    requests: int = 0
 
 
 class ActingOfficer(Struct, kw_only=True):

@@ -548,6 +548,24 @@ def open_research(secrets: Sequence[bytes], sealed: bytes, subject: bytes) -> by
     return _open_with_any(secrets, sealed, b"CARETRACE/research/1" + subject)
 
 
+def seal_message(reader: bytes, content: bytes, subject: bytes) -> bytes:
+    """Seal the details of a message between a patient and a hospital to one X25519 key.
+
+    Raises:
+        SealError: the key is invalid.
+    """
+    return _seal(reader, content, b"CARETRACE/message/1" + subject)
+
+
+def open_message(secrets: Sequence[bytes], sealed: bytes, subject: bytes) -> bytes:
+    """Open a seal from ``seal_message`` with one of a reader's X25519 keys.
+
+    Raises:
+        SealError: it was sealed to another key, or for another subject.
+    """
+    return _open_with_any(secrets, sealed, b"CARETRACE/message/1" + subject)
+
+
 def seal_words(reader: bytes, text: str, words: Words) -> bytes:
     """Seal a practitioner's words about an emergency to one X25519 key. The result always has 560 bytes.
 

@@ -9,6 +9,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
+from starlette.requests import Request
 
 from caretrace.keys.did import DidError, encode_did, parse_did
 from node.access_log.intake import clean
@@ -32,6 +33,15 @@ class OfficeHolder(NamedTuple):
 
     office: str
     person: Officer
+
+
+def officer_of(request: Request, by: str) -> Officer:
+    """Return who asks. On the operator's socket that is ``by``, whose looks the gate then notes like an officer's."""
+    name = clean(by) or "operator"
+    stated = OfficeHolder(OFFICER, Officer(name, name, logged_in=False))
+    request.scope.setdefault("who", {"user": name})
+    holder: OfficeHolder = request.scope.setdefault("office", stated)
+    return holder.person
 
 
 class OfficeLooks:

@@ -14,6 +14,7 @@ _TAGS = {
     "consents": r"\w+ /v1/(consents|care-teams|requests|treatments)\b.*",
     "emergencies": r"\w+ /v1/(cases|refused-emergencies)\b.*",
     "research": r"\w+ /v1/(studies|research|ethics-boards)\b.*",
+    "messages": r"\w+ /v1/messages\b.*",
     "audit": r"\w+ /v1/(audit|looks|officer|login-proofs)\b.*",
     "products": r"\w+ /(v1/products|v1/counter|verify|checkConnectivity)\b.*",
     "epcis": r"\w+ /epcis\b.*",

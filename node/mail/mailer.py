@@ -507,6 +507,14 @@ class Subscriptions:
                 if each and each.id == mailbox and each.is_refused != is_refused:
                     await self._keep(person, replace(entry, **{field: replace(each, is_refused=is_refused)}), [])
 
+    async def announce_message(self, person: bytes, patient: bytes) -> None:
+        """Queue the news that a hospital has a message about a patient, if the person has an address."""
+        async with self._lock:
+            entry = await self._current(person)
+            if entry.confirmed and self.is_on:
+                note = Note(person, entry.confirmed, "message", self._context.wall_ms(), patient)
+                await self._keep(person, entry, [note])
+
     async def collect(self) -> None:
         """Queue the news in all blocks that were not searched yet."""
         async with self._lock:

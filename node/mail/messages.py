@@ -27,8 +27,9 @@ from node.config import Home, MailSettings, parse_host_port
 
 Language = Literal["en", "de"]
 Kind = Literal[
-    "code", "replaced", "removed", "recovery", "key", "emergency", "exclusion", "delegate", "changed", "request", "read"
-]
+    "code", "replaced", "removed", "recovery", "key", "message", "emergency", "exclusion", "delegate", "changed",
+    "request", "read",
+]  # fmt: skip
 """What a line of a message is about, the most important first."""
 LINES_MAX = 20
 
@@ -49,6 +50,7 @@ _WORDS: dict[Language, dict[str, str]] = {
         "recovery": "{who} has begun to replace {your} key. If the key is not lost, this must be stopped "
         "within seven days.",
         "key": "A new key has replaced {your} key. If you did not expect this, call your hospital at once.",
+        "message": "A hospital has sent a message about {you}. It may be urgent, such as a recall. Read it soon.",
         "emergency": "{who} has opened {your} records in an emergency.",
         "exclusion": "{who} has acted for {you} and ended an exclusion. More people may now read {your} records.",
         "delegate": "{who} may now act for {you}.",
@@ -79,6 +81,8 @@ _WORDS: dict[Language, dict[str, str]] = {
         "das innerhalb von sieben Tagen gestoppt werden.",
         "key": "Ein neuer Schlüssel hat {your}n Schlüssel ersetzt. Wenn Sie das nicht erwartet haben, rufen Sie sofort "
         "Ihr Krankenhaus an.",
+        "message": "Ein Krankenhaus hat eine Mitteilung geschickt, die {you} betrifft. Sie kann dringend sein, etwa "
+        "ein Rückruf. Bitte lesen Sie sie bald.",
         "emergency": "{who} hat {your} Akte in einem Notfall geöffnet.",
         "exclusion": "{who} hat {you} vertreten und einen Ausschluss beendet. Jetzt können vielleicht mehr Personen "
         "{your} Akte lesen.",
@@ -124,7 +128,8 @@ def news_text(language: Language, lines: Sequence[Line], pages: str) -> tuple[st
     first = ordered[0]
     page = {"request": "allowed", "exclusion": "allowed", "delegate": "helpers"}
     page |= dict.fromkeys(("replaced", "removed", "changed"), "mail")
-    link = f"{pages}/#{page.get(first.kind, 'seen') if first.other is None else 'acting'}"
+    target = page.get(first.kind, "seen") if first.other is None else "acting"
+    link = f"{pages}/#{'messages' if first.kind == 'message' else target}"
     parts += [words["look"].format(link=link) if pages else words["look.plain"], words["end"]]
     return words["subject"], "\n\n".join(parts) + "\n"
 

@@ -29,6 +29,7 @@ from node.contracts.record_state import load_holders, load_versions, own_holders
 from node.mail.mailer import MailStore
 from node.member.followers import Follower
 from node.member.threads import in_thread
+from node.messages.store import forget_in
 from node.people.forgetting import PatientData
 from node.people.key_boxes import KeyBoxStore
 from node.people.other_files import adopt_relations
@@ -209,6 +210,7 @@ class _Adoption:
         parts.wholes.want(*patients)
         parts.newcomers.want(*patients)
         await parts.mailer.subscriptions.adopt(self._mail)
+        await parts.messages.store.adopt(self._keys)
         await in_thread(self._take_log)
         await in_thread(self._take_goods)
         # The facts in the backup are digests under another key. Read them again before erasures destroy any content.
@@ -221,6 +223,7 @@ class _Adoption:
             await in_thread(shutil.rmtree, folder.rename(gone))
 
     async def _forget_mail(self, person: bytes) -> bool:
+        await in_thread(forget_in, self._keys, person)
         return await in_thread(self._mail.forget, person)
 
     def _patients(self) -> list[bytes]:

@@ -32,6 +32,7 @@ from node.member.context import MemberContext
 from node.member.custodian import Custodian, Peers, PeerUnreachableError
 from node.member.followers import CommittedBlock, Follower
 from node.member.peer_service import Handler, handlers_of
+from node.messages.parts import Messages
 from node.metrics import Metrics
 from node.people.forgetting import Forgetting, PatientData
 from node.people.key_boxes import KeyBoxes, KeyBoxStore
@@ -302,6 +303,11 @@ class MemberNode:
         return self.new_mailer(MailSettings(), Metrics())
 
     @cached_property
+    def messages(self) -> Messages:
+        limits, mail = (self.guardian_limits, self.closures), _CurrentMail(self)
+        return Messages(self.context, self.data_keys, *limits, mail, lambda: self.trade.recall_work.listed())  # noqa: PLW0108
+
+    @cached_property
     def source(self) -> Source:
         """The member's way to its EHR. It has none unless a test assigns the result of ``new_source``."""
         return self.new_source(Config(name=self.name, listen=()))
@@ -317,7 +323,7 @@ class MemberNode:
         return Source(Home(self.folder), config, self.context, filing, *people, self.gaps, **more)
 
     async def _forget_mail(self, person: bytes) -> bool:
-        return await self.mailer.subscriptions.forget(person)
+        return await self.messages.forget(person)
 
     def new_mailer(self, settings: MailSettings, metrics: Metrics) -> Mailer:
         home = Home(self.folder)
@@ -350,6 +356,16 @@ class MemberNode:
         return stored_names(self.store, self.folder / "vault")
 
 
+class _CurrentMail:
+    """The subscriptions of a node's mailer, which a test may replace."""
+
+    def __init__(self, node: MemberNode) -> None:
+        self._node = node
+
+    def __getattr__(self, name: str) -> Callable[..., object]:
+        return lambda *arguments: getattr(self._node.mailer.subscriptions, name)(*arguments)  # noqa: PLW0108
+
+
 class DirectPeers:
     """Carries requests to the gatekeepers of those nodes that are there."""
 
@@ -366,6 +382,8 @@ class DirectPeers:
         if node is None:
             raise PeerUnreachableError("connection refused")
         services: dict[str, Handler] = handlers_of(*vars(node).values(), *node.study_data.answering) | {}
+        if service in ("custody.request", "custody.messages", "custody.message-waits"):
+            services |= handlers_of(*node.messages.answering)
         if service.startswith("trade."):
             services |= node.trade.services
         return await services[service](self._asker, payload)

@@ -68,6 +68,7 @@ def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> Services:
         "staff": node.staff,
         "key_boxes": node.key_boxes,
         "mailer": node.mailer,
+        "messages": node.messages,
         "named": chain.named,
         "linked": node.linked,
         "matching": node.matching,

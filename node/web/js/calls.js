@@ -39,6 +39,7 @@ export const FORMS = {
   'record.register/2': 'patient kinds tags commitment pointer',
   'record.register/3': 'patient salt records:NewRecord[]',
   'record.register/4': 'patient salt records:RepeatingRecord[]',
+  'record.request_correction': 'record words',
   'record.request_erasure': 'record',
   'record.take_back': 'record member',
   'study.withdraw': 'study',

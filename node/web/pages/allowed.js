@@ -41,7 +41,7 @@ export async function show(here) {
       h('a', { class: 'button', id: 'to-private', href: '#private' }, words('page.private'))),
     h('div', { class: 'stack part' },
       await openEmergencies(here), standing.length ? standing : nothing(words('allowed.none')), privateTopics(consents)),
-    ways(here), patient !== me.did && noResearch(here, consents), past.length > 0 && pastCards(here, past), await closing(here, consents, delegates),
+    ways(here), patient !== me.did && noResearch(here, consents), past.length > 0 && pastCards(here, past), await closing(here, consents),
   ];
 }
 

@@ -1,6 +1,7 @@
 // One step that closes a file, stops the copying into it, and asks for its erasure. `cli/close_file.py` does the same.
 import { LETTERS, parseDid, rawId } from '../js/bytes.js';
 import { commit, proven, provision, required, submit } from '../js/ledger.js';
+import { sendRequest } from '../js/messages.js';
 import { get, getAll } from '../js/node.js';
 import { words } from '../words/words.js';
 import { actorsOf, isStanding } from './names.js';
@@ -20,41 +21,72 @@ function isClosing(rule) {
 }
 
 /**
- * Ask for the erasure of all records, also of those that a hospital adds meanwhile. Return their number.
+ * Ask every holder of these records to erase them.
+ * @param {any} here
+ * @param {string[]} records
+ */
+export async function eraseRecords({ me, network, opened }, records) {
+  for (let at = 0; at < records.length; at += AT_ONCE) {
+    const some = records.slice(at, at + AT_ONCE);
+    const sent = await submit(me, network, some.map((id) => ['record.request_erasure', { record: rawId(LETTERS.record, id) }]));
+    for (const { id, problem } of sent) {
+      if (problem) throw problem;
+      required(await proven(me, network, id));
+    }
+    for (const id of some) opened.delete(id);
+  }
+}
+
+/**
+ * Ask for the erasure of all records, also of those that a hospital adds meanwhile. Return the hospital of each.
  * @param {any} here
  */
-async function eraseAll({ me, network, patient }) {
-  /** @type {Set<string>} */
-  const asked = new Set();
+async function eraseAll(here) {
+  /** @type {Map<string, string>} */
+  const asked = new Map();
   for (;;) {
-    const records = await getAll(me, '/v1/records', { patient }, 'records', 'before');
-    const left = records.filter(({ record, erasure }) => !erasure && !asked.has(record)).map(({ record }) => record);
-    if (!left.length) return asked.size;
-    while (left.length) {
-      const some = left.splice(0, AT_ONCE);
-      const sent = await submit(me, network, some.map((id) => ['record.request_erasure', { record: rawId(LETTERS.record, id) }]));
-      for (const { id, problem } of sent) {
-        if (problem) throw problem;
-        required(await proven(me, network, id));
-      }
-      for (const id of some) asked.add(id);
-    }
+    const records = await getAll(here.me, '/v1/records', { patient: here.patient }, 'records', 'before');
+    const left = records.filter(({ record, erasure }) => !erasure && !asked.has(record));
+    if (!left.length) return [...asked.values()];
+    await eraseRecords(here, left.map(({ record }) => record));
+    for (const { record, present_custodian: hospital } of left) asked.set(record, hospital);
   }
+}
+
+/**
+ * The ledger erases only what CareTrace has. Ask the hospitals to erase a record or a file from their own systems too.
+ * @param {any} here
+ * @param {string[]} hospitals
+ * @param {string | null} record
+ * @param {import('../js/messages.js').Details} details
+ * @returns {Promise<string>} a sentence about those that the request has not reached; empty if it has reached all
+ */
+export async function askToErase({ me, names, patient }, hospitals, record, details) {
+  const results = await Promise.allSettled(hospitals.map((hospital) => sendRequest(me, { hospital, patient, kind: 'erasure', record, details })));
+  const missed = hospitals.filter((_, i) => results[i].status === 'rejected');
+  return missed.length ? words('erase.notReached', { hospitals: names.hospitals(missed) }) : '';
+}
+
+/**
+ * Whether the signed-in person may have records of this file erased: the patient may, and a guardian who decides.
+ * @param {any} here
+ */
+export async function mayErase({ me, patient }) {
+  if (patient === me.did) return true;
+  const [{ delegates = [] }, { protocol }] = await Promise.all([get(me, `/v1/people/${patient}`), get(me, '/v1/status')]);
+  return protocol.version >= GUARDIANS_ERASE_SINCE && delegates.some((/** @type {any} */ { delegate, scopes, attested_by: by }) =>
+    delegate === me.did && by.length > 0 && scopes.includes('read') && scopes.includes('consent'));
 }
 
 /**
  * The part of Sharing that closes the file. Only the patient and guardians get it.
  * @param {any} here
  * @param {any[]} consents
- * @param {{ delegate: string, scopes: string[], attested_by: string[] }[]} delegates
  */
-export async function closing(here, consents, delegates) {
+export async function closing(here, consents) {
   const { me, network, patient } = here;
   const isOwn = patient === me.did;
-  if (!isOwn) {
-    const isGuardian = delegates.some(({ delegate, scopes, attested_by: by }) => delegate === me.did && by.length > 0 && scopes.includes('read'));
-    if (!isGuardian || (await get(me, '/v1/status')).protocol.version < GUARDIANS_ERASE_SINCE) return null;
-  }
+  if (!await mayErase(here)) return null;
   const isClosed = consents.some(isClosing);
   const close = doing(async () => {
     say(words('app.signing'));
@@ -64,8 +96,9 @@ export async function closing(here, consents, delegates) {
       });
     }
     // If an erasure fails, the page must already show the exclusion.
-    const count = await eraseAll(here).finally(() => here.show());
-    say(words('close.done', { number: count }));
+    const hospitals = await eraseAll(here).finally(() => here.show());
+    const missed = await askToErase(here, [...new Set(hospitals)], null, {});
+    say(`${words('close.done', { number: hospitals.length })} ${missed}`.trim(), Boolean(missed));
   });
   const told = isClosed ? ['isClosed'] : ['what', 'danger', 'stays', ...isOwn ? [] : ['guardian']];
   return h('div', { class: 'part', id: 'close-file' }, summary(words('close.title'), h('div', { class: 'stack' },

@@ -2,6 +2,7 @@
 import { get, getAll, nowS } from '../js/node.js';
 import { day, hasWords, listed, locale, number, words, wordsWith } from '../words/words.js';
 import { badge, personOf } from './activity/cards.js';
+import { newsOf } from './activity/news.js';
 import { emergencyCard, isRecent, noticesOf, RECENT_MS } from './activity/notices.js';
 import { summarized } from './activity/visits.js';
 import { loadWeek, WEEK_MS } from './activity/week.js';
@@ -24,11 +25,11 @@ export async function show(here) {
   const [person, loading] = [get(me, `/v1/people/${patient}`), loadWeek(here, status)];
   // The emergencies and the people of the week must be shown also if one of the other parts fails.
   const failed = () => html`<p class="soft not-loaded">${words('home.notLoaded')}</p>`;
-  const [week, about, requests, forOthers, records, readers] = await Promise.all([
+  const [week, about, requests, forOthers, records, readers, news] = await Promise.all([
     loading, person,
     offers('allowed') && status.protocol.version >= 2 ? requestLines(here).catch(() => [task('requests', '#allowed', words('home.noRequests'))]) : [],
     patient === me.did ? familyTasks(here).catch(() => [task('family-requests', '#acting', words('home.noFamily'))]) : [],
-    newRecords(here).catch(failed), offers('allowed') ? readerList(here, person, loading).catch(failed) : null,
+    newRecords(here).catch(failed), offers('allowed') ? readerList(here, person, loading).catch(failed) : null, newsOf(here, status),
     names.hasPatient(patient) || names.lookPatients([patient]).catch(() => null), // Without a name, the page has its title.
   ]);
   const tasks = [...patient === me.did ? ownTasks(about) : [], ...requests, ...forOthers];
@@ -37,6 +38,7 @@ export async function show(here) {
   return html`
     <h1>${names.patientName(patient) || (patient === me.did && me.name) || words('home.title')}</h1>
     <div class="home">
+      ${news}
       ${tasks.length ? html`<section id="tasks" class="tasks"><h2 class="heard">${words('home.tasks')}</h2><ul>${tasks}</ul></section>` : omitted}
       <section id="week">
         <h2 class="answer">${headline(week)}</h2>
@@ -47,6 +49,7 @@ export async function show(here) {
         ${patient === me.did ? (about.successions ?? []).map((/** @type {any} */ each) => successionCard(names, each)) : omitted}
         ${part('new', words('home.new'), records, '#records', words('home.toRecords'))}
         ${readers ? part('readers', words('home.readers'), readers, '#allowed', words('home.toSharing')) : omitted}
+        ${part('to-messages', words('page.messages'), html`<p>${words('home.messages')}</p>`, '#messages', words('home.toMessages'))}
       </div>
     </div>`;
 }

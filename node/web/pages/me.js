@@ -5,7 +5,7 @@ import { warningWithoutHelpers } from './recovery.js';
 import { doing, h, menuItem, say, summary, sure } from './view.js';
 
 const HINTS = { openers: 'me.openers', backup: 'me.backup', acting: 'me.acting' };
-const GROUPS = { 'me.key': ['openers', 'backup', 'recovery'], 'me.family': ['acting', 'helpers', 'confirm-key'], 'me.hospital': ['mail', 'hospital'] };
+const GROUPS = { 'me.key': ['openers', 'backup', 'recovery'], 'me.family': ['acting', 'helpers', 'confirm-key'], 'me.hospital': ['messages', 'mail', 'hospital'] };
 
 export async function show({ me, leave, offers }) {
   const copy = doing(async () => {

@@ -3,7 +3,7 @@ import { words } from '../words/words.js';
 import { Chart } from './chart/chart.js';
 import { arrivingRecords, overviewOf } from './gaps.js';
 import { RecordFile } from './record_list.js';
-import { ask, h, lead, nothing } from './view.js';
+import { doing, h, lead, nothing } from './view.js';
 
 /** Why a patient's own records are opened: by the patient, or by who acts for them. */
 export const ownPurpose = ({ me, patient }) => async (batch) => [[batch, patient === me.did ? 'PATRQT' : 'FAMRQT', null]];
@@ -18,15 +18,17 @@ export async function show(here) {
 }
 
 function records(here, overview) {
-  const { names, patient } = here;
+  const { patient } = here;
   const { custodians: keepers, has_copies: hasCopies } = overview;
   if (!keepers.length) return [!overview.incomplete && nothing(words('records.none'))];
   const file = new RecordFile(here, patient, ownPurpose(here), overview);
   const chart = file.kinds.length > 0 && new Chart(file, { isPlain: true });
   if (chart) chart.resume();
-  const wrong = () => ask(words('records.wrongTitle'), keepers.map((member) => h('div', { class: 'tight' },
-    h('p', {}, words('records.wrongHint', { hospital: names.hospital(member) })),
-    h('p', {}, names.contact(member) ?? words('wrong.noContact')))));
+  const wrong = doing(async () => {
+    const { askAnything, prepare } = await import('./request_forms.js');
+    await prepare();
+    askAnything(here, 'correction');
+  });
   return [chart && chart.place,
     h('div', { class: 'row' }, h('a', { class: 'button', href: '#take' }, words('page.take')),
       hasCopies && h('a', { class: 'button', href: '#copies' }, words('page.copies')),

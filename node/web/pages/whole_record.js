@@ -6,7 +6,7 @@ import { stated, words } from '../words/words.js';
 import { factsOf } from './record_facts.js';
 import { entriesOf } from './summary/contents.js';
 import { finder } from './summary/entries.js';
-import { ask, h, rows, save } from './view.js';
+import { ask, doing, h, rows, save } from './view.js';
 
 /** @typedef {Record<string, any>} RecordFile The class of record_list.js, which has no types. */
 
@@ -66,6 +66,23 @@ function inWords(file, record) {
 }
 
 /**
+ * The requests that a patient, or somebody who acts for them, can send about a record.
+ * @param {RecordFile} file
+ * @param {string} record
+ * @param {string} title
+ */
+function requestButtons({ here, patient }, record, title) {
+  if (!here.offers?.('records') || patient !== here.patient) return [];
+  const opening = (/** @type {'askForCorrection' | 'askForErasure'} */ form) => doing(async () => {
+    const forms = await import('./request_forms.js');
+    await forms.prepare();
+    await forms[form](here, record, title);
+  });
+  return [h('button', { class: 'correct wide', onclick: opening('askForCorrection') }, words('records.correct')),
+    h('button', { class: 'erase', onclick: opening('askForErasure') }, words('records.erase'))];
+}
+
+/**
  * @param {RecordFile} file
  * @param {string} record
  * @param {boolean} isOpen
@@ -74,15 +91,16 @@ function recordOf(file, record, isOpen) {
   const { content } = file.here.opened.get(record);
   const resource = resourceShown(content);
   const { title, moment } = readable(resource ?? {});
-  const body = h('div', { class: 'stack' });
-  const saving = () => h('p', {}, h('button', { onclick: () => save(content, record.slice(0, 12)) }, words('whole.save')));
-  const fill = () => body.replaceChildren(...(resource
-    ? [...inWords(file, record), h('details', { class: 'source-fold' }, h('summary', {}, words('whole.source')), elementsOf(resource, 0))]
-    : [h('p', { class: 'written' }, textOf(content) || words('whole.inFile'))]), saving());
-  if (isOpen) fill();
   // A resource without a name has only its type as a title, which is a word for programs.
   const name = title !== resource?.resourceType && title;
   const heading = [name, moment && stated(moment), file.here.names.hospital(file.listed.get(record).custodian)].filter(Boolean).join(', ');
+  const body = h('div', { class: 'stack' });
+  const actions = () => h('p', { class: 'row' }, requestButtons(file, record, heading),
+    h('button', { onclick: () => save(content, record.slice(0, 12)) }, words('whole.save')));
+  const fill = () => body.replaceChildren(...(resource
+    ? [...inWords(file, record), h('details', { class: 'source-fold' }, h('summary', {}, words('whole.source')), elementsOf(resource, 0))]
+    : [h('p', { class: 'written' }, textOf(content) || words('whole.inFile'))]), actions());
+  if (isOpen) fill();
   return h('li', {}, h('details', { class: 'wide', open: isOpen, ontoggle: () => body.childElementCount || fill() }, h('summary', {}, heading), body));
 }
 

@@ -110,4 +110,6 @@ export default {
   'trouble.identity.already_registered': 'Diese Person ist schon registriert.',
   'trouble.recovery.not_found': 'Niemand hat diesen neuen Schlüssel bestätigt. Zuerst müssen es zwei Personen tun, die dafür gewählt wurden.',
   'trouble.recovery.too_soon': 'Die sieben Tage sind noch nicht vorbei. Bis dahin kann der alte Schlüssel dies stoppen.',
+  'page.request': 'Anfrage',
+  'judge.isJudged': 'Dieser Notfall wartet nicht mehr auf Ihre Entscheidung.',
 };

@@ -110,4 +110,6 @@ export default {
   'trouble.identity.already_registered': 'This patient is registered already.',
   'trouble.recovery.not_found': 'Nobody has confirmed this new key. Two people whom the patient chose have to do it first.',
   'trouble.recovery.too_soon': 'The seven days are not over. Until then the old key can stop this.',
+  'page.request': 'Request',
+  'judge.isJudged': 'This emergency no longer waits for your decision.',
 };

@@ -23,6 +23,8 @@ from node.contracts.entries import RECORDS
 from node.logins.people import OwedConfirmations
 from node.member.followers import CommittedBlock, Follower
 from node.member.patient_follower import PatientFollower
+from node.messages.notices import notice
+from node.messages.store import Details
 from node.people.key_boxes import KeyBoxStore
 from node.people.patient_names import Cause
 from node.records.deposits import About
@@ -343,6 +345,23 @@ async def recall_reports(world, trial):
     return lambda: sum(
         each["held"] for each in as_json(world.houses["east"].inventory.of_lot(lot_id(GTIN, LOT)))["holders"]
     )
+
+
+@case(traders)
+async def recall_notices(world, trial):
+    world.chain.register(PIA)
+    await world.commission(["1"])
+    await trial.begin(world.nodes["north"], lambda node: [node.messages.recall_notices])
+    await trial.node.trade.counter.dispense(Pack(GTIN, "1"), PIA.key)
+    await trial.node.trade.counter.recall(GTIN, LOT, [], 1)
+    return lambda: (trial.node.data_keys.rows("messages").get(PIA.key) or b"").count(b"recall")
+
+
+@case(hospitals)
+async def message_announcements(world, trial):
+    await trial.begin(world.south, lambda node: [node.messages.announcements])
+    await trial.node.messages.store.add(PIA.key, notice("recall", Details(), 1))
+    return lambda: (world.north.data_keys.rows("senders").get(PIA.key) or b"").count(b"south")
 
 
 @case(traders)

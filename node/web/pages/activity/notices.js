@@ -1,9 +1,9 @@
-// What a patient must not miss among the accesses, and what to do about an access that seems wrong.
+// What a patient must not miss among the accesses.
 import { get, nowS } from '../../js/node.js';
 import { day, time, words, wordsWith } from '../../words/words.js';
 import { counted, together } from '../names.js';
 import { html, omitted } from '../template.js';
-import { ask, doing, icon, save, say } from '../view.js';
+import { doing, icon } from '../view.js';
 
 /** @typedef {import('./visits.js').Line} Line */
 
@@ -93,40 +93,5 @@ export async function noticesOf(here, lines) {
  * @param {any} here
  * @param {Line} line
  */
-export const wrongButton = (here, line) => html`<button class="wrong" @click=${() => seemsWrong(here, line)}>${words('seen.wrong')}</button>`;
-
-/**
- * @param {any} here
- * @param {string} transaction
- */
-async function saveReceipt({ me, verify }, transaction) {
-  const [{ proven }, network] = await Promise.all([import('../../js/ledger.js'), verify()]);
-  save((await proven(me, network, transaction)).receipt, `caretrace-${transaction.slice(0, 12)}.receipt`);
-  say(words('wrong.saved'));
-}
-
-/**
- * Say whom to ask about an access, and offer its proof.
- * @param {any} here
- * @param {Line} line
- */
-function seemsWrong(here, line) {
-  const { names, offers } = here;
-  const { member, transaction } = line;
-  const contact = names.contact(member);
-  const hasProof = Boolean(transaction) || line.seal !== null;
-  const keep = doing(() => (transaction ? saveReceipt(here, transaction) : here.looks.saveProof(line)));
-  ask(words('wrong.title'), html`
-    <p>${words('wrong.ask', { hospital: names.hospital(member) })}</p>
-    ${contact ? html`<div><h3>${words('wrong.contact')}</h3><p>${contact}</p></div>` : html`<p>${words('wrong.noContact')}</p>`}
-    <div>
-      <h3>${words('wrong.number')}</h3>
-      <p class="code">${transaction?.slice(0, 12) ?? line.line}</p>
-      ${transaction ? omitted : html`<p>${words('wrong.alsoTell', { time: time(line.time) })}</p>`}
-    </div>
-    <p>${words(hasProof ? 'wrong.keep' : 'wrong.notSealed')}</p>
-    <div class="row">
-      ${hasProof ? html`<button class="main" @click=${keep}>${words('wrong.save')}</button>` : omitted}
-      ${line.origin !== 'ehr' && offers('allowed') ? html`<a class="button" href="#allowed">${words('wrong.stop')}</a>` : omitted}
-    </div>`);
-}
+export const wrongButton = (here, line) => html`<button class="wrong" @click=${
+  doing(async () => (await import('../complaint.js')).seemsWrong(here, line))}>${words('seen.wrong')}</button>`;

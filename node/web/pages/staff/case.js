@@ -5,6 +5,7 @@ import { locale, number, stated, time, words } from '../../words/words.js';
 import { html, omitted, svg } from '../template.js';
 import { choice, doing, say } from '../view.js';
 import { named, otherZone, patientCell, personOf, tags, whoOf, whomOf, why } from './case_words.js';
+import { nextSteps } from './next_steps.js';
 import { askNode, field, patientWords, visitWords } from './officer.js';
 import { chosenIn, table, when } from './table.js';
 
@@ -36,7 +37,7 @@ export async function showCase(here, listId, name) {
       const findings = names.slice(at, at + LOOKS_IN_A_REVIEW).map((look) => ({ look, verdict: typed.get('verdict'), reason: typed.get('reason') }));
       await askNode(here, 'review', { list_id: list.list_id, by: typed.get('by') ?? '', keep_open: true, findings });
     }
-    await here.go('inbox', list.list_id);
+    await (typed.get('verdict') === 'unjustified' ? here.show() : here.go('inbox', list.list_id));
     say(words('case.signed', { count: number(names === chosen ? chosen.length : found.total) }));
   });
   return html`<div class="officer stack">
@@ -45,6 +46,7 @@ export async function showCase(here, listId, name) {
       <h1>${words('unusual.look', { who: found.people > 1 ? whoOf(found) : `${personOf(first)} (${first.department})`, patient: whomOf(found) })}</h1>
       <div>${why(found)}</div>${otherZone(list.zone)}
     </div>
+    ${nextSteps(here, found.looks)}
     <form id="case" @submit=${sign}>
       <div class="stack">
         ${timeline(found.looks)}${lookTable(found)}

@@ -1,4 +1,4 @@
-// The privacy officer's inbox: emergencies, complaints and cases, with their deadlines.
+// The privacy officer's inbox: emergencies, patients' requests, complaints and cases, with their deadlines.
 // #inbox has the cases since the last review, #inbox/7 those of some days, #inbox/LIST a list again, and #inbox/LIST-CASE one case.
 import { get, getAll } from '../../js/node.js';
 import { number, stated, time, words } from '../../words/words.js';
@@ -9,6 +9,7 @@ import { showCase } from './case.js';
 import { named, otherZone, patientCell, whoOf, whomOf, why } from './case_words.js';
 import { lacksOf } from './coverage.js';
 import { askNode, field, gapLines, scopeWords } from './officer.js';
+import { addressOf } from './request.js';
 import { table, when } from './table.js';
 
 /**
@@ -17,6 +18,7 @@ import { table, when } from './table.js';
  */
 
 const CASES_SHOWN = 200;
+const GIST_MAX = 120;
 const ASKED_EVERY_S = 15;
 const DAYS = ['', '1', '7', '30'];
 
@@ -25,8 +27,8 @@ export async function show(here) {
   const [, listId, name] = here.argument.match(/^([0-9a-f]{12,})?-?(c[0-9a-f]{9})?$/) ?? [];
   if (name) return showCase(here, listId, name);
   const days = DAYS.includes(here.argument) ? here.argument : '';
-  const [emergencies, complaints, found] = await Promise.all([
-    emergenciesOf(here), askNode(here, 'complaints'),
+  const [emergencies, asked, complaints, found] = await Promise.all([
+    emergenciesOf(here), askNode(here, 'requests'), askNode(here, 'complaints'),
     askNode(here, 'cases', { list_id: listId, from_ms: days ? daysAgo(Number(days)) : null, limit: CASES_SHOWN, looks: 1 }),
   ]);
   /** @type {Case[]} */
@@ -34,13 +36,15 @@ export async function show(here) {
   const [open, judged] = [cases.filter((each) => each.open), cases.filter((each) => !each.open)];
   const caseTasks = (/** @type {Case[]} */ some) => some.map((each) => caseTask(found.list_id, each));
   // The law and the ledger set the first deadlines. Cases follow by their weight.
-  const tasks = [...emergencies, ...complaints.complaints.map((/** @type {any} */ each) => complaintTask(here, found.list_id, each))]
+  const tasks = [...emergencies, ...asked.requests.map(requestTask),
+    ...complaints.complaints.map((/** @type {any} */ each) => complaintTask(here, found.list_id, each))]
     .sort((a, b) => a.due.localeCompare(b.due)).concat(caseTasks(open));
-  const counts = { emergencies: emergencies.length, complaints: complaints.total, cases: found.open, late: tasks.filter(isOverdue).length };
-  const [shown, waiting] = [tasks.length, counts.emergencies + counts.complaints + counts.cases];
+  const counts = { emergencies: emergencies.length, requests: asked.total, complaints: complaints.total, cases: found.open };
+  const tiles = { emergencies: counts.emergencies, requests: counts.requests + counts.complaints, cases: found.open, late: tasks.filter(isOverdue).length };
+  const [shown, waiting] = [tasks.length, tiles.emergencies + tiles.requests + tiles.cases];
   return html`<div class="officer stack">
     <div class="row spread"><h1>${words('page.inbox')}</h1>${periods(found.scope.is_pending ? '' : days || null)}</div>
-    <dl class="tiles">${Object.entries(counts).map(([kind, count]) => html`
+    <dl class="tiles">${Object.entries(tiles).map(([kind, count]) => html`
       <div class=${kind === 'late' && count ? 'card alarm' : 'card'}><dt>${words(`tile.${kind}`)}</dt><dd>${number(count)}</dd></div>`)}</dl>
     ${await news(here, { ...counts, changes: found.changes }, days)}
     ${gaps(found)}${otherZone(found.zone)}
@@ -67,7 +71,7 @@ function news(here, shown, days) {
   const load = async (/** @type {Record<string, number> | undefined} */ last) => (last ? get(here.me, '/v1/officer/inbox') : shown);
   const update = doing(() => here.go('inbox', days));
   return live(load, ({ data, error, ageS }) => {
-    const changed = ['emergencies', 'complaints', 'changes'].filter((each) => data[each] !== shown[each]);
+    const changed = ['emergencies', 'requests', 'complaints', 'changes'].filter((each) => data[each] !== shown[each]);
     const sentences = error || ageS > 3 * ASKED_EVERY_S ? [words('inbox.silent')] : changed.map((each) => words(`news.${each}`));
     return html`<div id="news" class="no-print" role="status">${sentences.length ? html`<p class="card row spread">
       <span>${sentences.join(' ')}</span><button @click=${update}>${words('inbox.update')}</button></p>` : omitted}</div>`;
@@ -93,15 +97,25 @@ const periods = (current) => html`<p class="periods no-print">${DAYS.map((each) 
  * @returns {Promise<Task[]>} the emergencies that this hospital has to judge
  */
 async function emergenciesOf({ me, names }) {
-  /** @type {{ reviewers: string[], patient: string, practitioner: string, review_by: string }[]} */
+  /** @type {{ case: string, reviewers: string[], patient: string, practitioner: string, review_by: string }[]} */
   const open = await getAll(me, '/v1/cases', { member: me.member, open: true }, 'cases', 'before');
   const ours = open.filter(({ reviewers }) => reviewers.includes(me.member));
   names.learn(ours);
   await names.lookPatients(ours.map(({ patient }) => patient), me);
   return ours.map((each) => ({
-    kind: 'emergency', href: '#judge', due: each.review_by, why: words('inbox.withoutConsent'),
+    kind: 'emergency', href: `#judge/${each.case}`, due: each.review_by, why: words('inbox.withoutConsent'),
     who: named(names.person(each.practitioner).name, names.person(each.practitioner).about), whom: names.patient(each.patient),
   }));
+}
+
+/**
+ * @param {import('./request.js').Request} request
+ * @returns {Task}
+ */
+function requestTask(request) {
+  const { kind, due, patient, about, words: said, record } = request;
+  const gist = said.length > GIST_MAX ? `${said.slice(0, GIST_MAX)}…` : said || words(record ? 'asked.oneRecord' : 'asked.wholeFile');
+  return { kind, href: addressOf(request), due, who: kind === 'complaint' ? about : '', whom: patientCell(patient), why: named(gist, kind !== 'complaint' && about) };
 }
 
 /**

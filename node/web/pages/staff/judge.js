@@ -1,4 +1,5 @@
 // Emergencies: those that this hospital has to judge first, then those of its people and patients that others judge.
+// #judge/CASE has only that one.
 import { LETTERS, rawId } from '../../js/bytes.js';
 import { commit } from '../../js/ledger.js';
 import { get, getAll, HISTORY_MISSING } from '../../js/node.js';
@@ -8,7 +9,8 @@ import { doing, h, icon, lead, nothing, part, say, summary, sure } from '../view
 
 export async function show(here) {
   const { me, names } = here;
-  const open = await getAll(me, '/v1/cases', { member: me.member, open: true }, 'cases', 'before');
+  const open = (await getAll(me, '/v1/cases', { member: me.member, open: true }, 'cases', 'before'))
+    .filter((each) => !here.argument || each.case === here.argument);
   names.learn(open);
   await names.lookPatients(open.map(({ patient }) => patient), me);
   open.sort((a, b) => (a.review_by > b.review_by ? 1 : -1));
@@ -17,7 +19,7 @@ export async function show(here) {
   const others = open.filter((each) => !isOurs(each));
   return [
     h('h1', {}, words('page.judge')), lead(words('judge.lead')),
-    due.length ? h('div', { class: 'stack' }, due) : nothing(words('judge.none')),
+    due.length ? h('div', { class: 'stack' }, due) : nothing(words(here.argument ? 'judge.isJudged' : 'judge.none')),
     others.length > 0 && part(words('judge.others')),
     others.length > 0 && h('ul', { class: 'card lines' }, others.map((each) => h('li', {},
       h('span', {}, wordsWith('judge.opened', places(here, each))),
@@ -59,7 +61,7 @@ function verdict(here, each, found) {
   const judge = doing(async () => {
     say(words('app.signing'));
     await commit(here.me, here.network, 'access.review', { case: rawId(LETTERS.case, each.case), verdict: found });
-    await here.show();
+    await (here.argument ? here.go('inbox') : here.show());
     say(words('judge.done'));
   });
   return sure(`${found}-${each.case.slice(-6)}`, words(`judge.${found}`), words(`judge.${found}Sure`), judge, words('app.back'));

@@ -85,5 +85,5 @@ export function accountForms(here, id, { more = [], needsFrom = false, label, se
     form.hidden = !choices.childElementCount;
   });
   return h('div', { class: 'stack' }, h('form', { id: `${id}-find`, class: 'card stack', 'data-resume': true, onsubmit: find },
-    h('div', { class: 'fields' }, field('who', words('officer.who'), { required: true }), h('p', {}, h('button', {}, words('officer.find')))), message), form);
+    h('div', { class: 'fields' }, field('who', words('officer.who'), { required: true, value: here.argument }), h('p', {}, h('button', {}, words('officer.find')))), message), form);
 }

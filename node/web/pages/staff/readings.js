@@ -23,6 +23,14 @@ function finding(line, ours) {
   return ours.includes(line.custodian) || ours.includes(line.sponsor) ? 'here' : null;
 }
 
+/** @param {any} line */
+function basisOf({ outcome, emergency, case: opened, ground, consent, study }) {
+  if (outcome !== 'ok') return '';
+  if (emergency || opened) return words('readings.emergency');
+  if (ground) return words(`ground.${ground}`);
+  return words(study ? 'readings.study' : consent ? 'readings.consent' : 'readings.delegation');
+}
+
 /** @param {any} here */
 export async function show({ me, names, argument }) {
   const days = DAYS.includes(argument) ? argument : DAYS[0];
@@ -35,16 +43,16 @@ export async function show({ me, names, argument }) {
   const ours = [me.member, ...members.find(({ name }) => name === me.member)?.predecessors ?? []];
   const found = lines.reverse().map((line) => ({ ...line, finding: finding(line, ours) })).filter((line) => line.finding);
   await names.lookPatients(found.map(({ patient }) => patient).filter(Boolean), me);
-  const rows = together(found, (/** @type {any} */ line) => [line.finding, line.actor, line.patient]).map((/** @type {any[]} */ same) => {
+  const rows = together(found, (/** @type {any} */ line) => [line.finding, line.actor, line.patient, basisOf(line)]).map((/** @type {any[]} */ same) => {
     const [line] = same;
     const { name, about } = names.person(line.actor);
     return {
       data: { finding: line.finding },
       cells: [when(line.time), named(name, about), line.patient && names.patient(line.patient), counted(same),
-        words(`readings.${line.finding}`), blockLink(line.height)],
+        basisOf(line), words(`readings.${line.finding}`), blockLink(line.height)],
     };
   });
-  const titles = ['disclosures.when', 'disclosures.who', 'officer.patient', 'disclosures.what', 'inbox.kind', 'officer.block'];
+  const titles = ['disclosures.when', 'disclosures.who', 'officer.patient', 'disclosures.what', 'readings.basis', 'inbox.kind', 'officer.block'];
   return html`<div class="officer stack">
     <div class="row spread"><h1>${words('page.readings')}</h1>
       <p class="periods no-print">${DAYS.map((each) => html`

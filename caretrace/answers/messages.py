@@ -1,0 +1,88 @@
+"""Answers about the messages between patients and hospitals: requests, their answers, and notices."""
+
+from msgspec import Struct
+
+from caretrace.answers.fields import Did, Hex, Id, Time
+from caretrace.answers.officer import KnownPatient
+
+
+class PatientMessage(Struct, kw_only=True):
+    """A request of its ``author``, or without one a notice. Only the caller can open the ``sealed`` details.
+
+    A request is ``due`` at a time, and has ``ended`` with an ``outcome``: ``agreed``, ``declined`` or ``withdrawn``.
+    ``is_new``: the caller has not seen the notice or the answer.
+    """
+
+    id: Hex
+    hospital: str
+    patient: Did
+    kind: str
+    time: Time
+    author: Did | None
+    record: Id | None
+    due: Time | None
+    outcome: str | None
+    ended: Time | None
+    is_erased: bool
+    is_new: bool
+    sealed: bytes
+
+
+class PatientMessages(Struct, kw_only=True):
+    """A person's messages, the newest first. Those of the ``unanswered`` members are missing, and ``more`` old ones.
+
+    ``withheld``: the caller gets no notices about the patient in the question.
+    """
+
+    messages: list[PatientMessage]
+    unanswered: list[str]
+    more: int
+    withheld: bool
+
+
+class SentRequest(Struct, kw_only=True):
+    """A request, or its withdrawal, that the ``hospital`` has stored."""
+
+    id: Hex
+    hospital: str
+
+
+class ReceivedRequest(Struct, kw_only=True):
+    """A patient's request as the officer sees it. ``author`` is another person if they act for the patient.
+
+    The patient's page has supplied ``about``, ``look_time`` and ``reference``. ``corrected_by`` is the record's next
+    version, and ``erasure`` the ledger's status of its erasure.
+    """
+
+    id: Hex
+    kind: str
+    patient: KnownPatient
+    author: Did
+    time: Time
+    due: Time
+    words: str
+    about: str
+    look_time: str
+    reference: str
+    record: Id | None
+    category: str | None
+    corrected_by: Id | None
+    erasure: str | None
+    outcome: str | None
+    ended: Time | None
+    answer: str
+    answered_by: str
+
+
+class ReceivedRequests(Struct, kw_only=True):
+    """Requests, the oldest first, and how many there are in ``total``."""
+
+    requests: list[ReceivedRequest]
+    total: int
+
+
+class SentNotice(Struct, kw_only=True):
+    """A stored notice. Without ``readers``, nobody can see it: write a letter."""
+
+    id: Hex
+    readers: int

@@ -1,0 +1,146 @@
+// A patient's messages: the notices of hospitals, and their own requests with state and answer.
+import { detailsOf, fetchMessages, sendRequest } from '../js/messages.js';
+import { get, nowS } from '../js/node.js';
+import { day, hasWords, number, time, words } from '../words/words.js';
+import { erasureInWords } from './erasure_words.js';
+import { askAnything } from './request_forms.js';
+import { html, omitted } from './template.js';
+import { doing, icon, lead, say, sure, troubleWords } from './view.js';
+
+/**
+ * @typedef {import('../js/messages.js').Message} Message
+ * @typedef {import('../js/messages.js').Details} Details
+ */
+
+const GRAVE = ['recall', 'unjustified'];
+const SEEN_AT_ONCE = 200;
+
+/** @param {any} here */
+export async function show(here) {
+  const { me, names, patient } = here;
+  const status = await get(me, '/v1/status');
+  const { messages, unanswered, more, withheld } = await fetchMessages(me, status, patient);
+  // Without a name, a card has the end of the person's code.
+  await names.lookPatients([...new Set(messages.map((each) => each.patient))].filter((did) => did !== patient)).catch(() => null);
+  const rank = (/** @type {Message} */ { is_new: isNew, kind }) => Number(isNew) * (kind === 'recall' ? 2 : 1);
+  const opened = await Promise.all(messages.sort((a, b) => rank(b) - rank(a)).map(async (message) =>
+    ({ message, details: await detailsOf(me, status, message).catch(() => null) })));
+  const cards = await Promise.all(opened.map(({ message, details }) => card(here, message, details)));
+  const seen = opened.filter(({ message, details }) => message.is_new && details).map(({ message }) => message.id);
+  // If this fails, Home only shows them once more.
+  if (seen.length) await fetchMessages(me, status, patient, seen.slice(0, SEEN_AT_ONCE)).catch(() => null);
+  return html`
+    <h1>${words('page.messages')}</h1>${lead(words('messages.lead'))}
+    <div class="stack">
+      ${unanswered.length ? html`<p class="card alarm" id="unanswered">${words('messages.unanswered', { hospitals: names.hospitals(unanswered) })}</p>` : omitted}
+      ${cards.length || unanswered.length ? cards : html`<p class="none">${words('messages.none')}</p>`}
+      ${more ? html`<p class="soft">${words('messages.more', { number: number(more) })}</p>` : omitted}
+      ${withheld ? html`<p class="soft" id="withheld">${words('messages.withheld')}</p>` : omitted}
+      <p class="row"><button id="new-request" @click=${() => askAnything(here)}>${words('requesting.new')}</button>
+        ${here.offers('mail') ? html`<a class="button" href="#mail">${words('page.mail')}</a>` : omitted}</p>
+    </div>`;
+}
+
+/**
+ * @param {any} here
+ * @param {Message} message
+ * @param {Details | null} details null if they do not open
+ */
+async function card(here, message, details) {
+  const { names } = here;
+  const { kind, author, patient, hospital, is_new: isNew } = message;
+  const isGrave = GRAVE.includes(kind);
+  const title = words(hasWords(`messages.kind.${kind}`) ? `messages.kind.${kind}` : 'messages.kind.other');
+  const places = { hospital: names.hospital(hospital), day: day(message.time) };
+  return html`
+    <article class="card stack message ${isGrave ? 'alarm' : ''}" data-message=${kind}>
+      <header>
+        <div class="row spread"><h2 class="kind">${isGrave ? icon('alert') : omitted}${title}</h2>
+          ${isNew ? html`<span class="state new">${words('messages.new')}</span>` : omitted}</div>
+        <p class="soft">${words(!author ? 'messages.from' : author === here.me.did ? 'messages.to' : 'messages.toForYou', places)}</p>
+        ${patient === here.patient ? omitted : html`<p><strong>${words('messages.about', { who: names.represented(patient) })}</strong></p>`}
+      </header>
+      ${details ? omitted : html`<p role="alert">${words('messages.closed', places)}</p>`}
+      ${author ? await requestParts(here, message, details ?? {}) : details ? noticeParts(here, message, details) : omitted}
+    </article>`;
+}
+
+/**
+ * @param {any} here
+ * @param {string} member
+ */
+const contactOf = ({ names }, member) => (names.contact(member)
+  ? html`<p class="soft">${words('messages.contact', { hospital: names.hospital(member), contact: names.contact(member) })}</p>` : omitted);
+
+/**
+ * @param {any} here
+ * @param {Message} message
+ * @param {Details} details
+ */
+function noticeParts(here, { kind, hospital }, { about = '', reference, time: moment, words: said, is_uncertain: isUncertain }) {
+  const { names } = here;
+  const name = names.hospital(hospital);
+  if (kind === 'recall') {
+    return html`<p class="subject"><strong>${about}</strong><br>${words('recall.lot', { lot: reference })}</p>
+      <p>${words(isUncertain ? 'recall.possibly' : 'recall.got', { hospital: name })}</p>
+      <ol class="steps"><li>${words('recall.call', { hospital: name })}</li><li>${words('recall.doNotStop')}</li><li>${words('recall.unwell')}</li></ol>`;
+  }
+  if (kind === 'other-file') return html`<p>${words('notice.otherFile', { hospital: names.hospital(about) })}</p>${contactOf(here, about)}`;
+  return html`${kind === 'unjustified' ? html`<p>${words('notice.unjustified', { hospital: name, time: time(moment) })}</p>` : omitted}
+    ${said ? html`<blockquote>${said}</blockquote>` : omitted}${contactOf(here, hospital)}`;
+}
+
+/**
+ * @param {any} here
+ * @param {Message} message
+ * @param {Details} details
+ */
+async function requestParts(here, message, { about, time: moment, words: said, answer }) {
+  const { kind, record, outcome, is_erased: isErased } = message;
+  const failed = (/** @type {unknown} */ error) => html`<p role="alert">${words('messages.noState', { why: troubleWords(error) })}</p>`;
+  const onLedger = kind === 'erasure' ? erasureInWords(here, message) : kind === 'correction' && record ? correctionState(here, message) : null;
+  return html`
+    ${about ? html`<p class="subject">${about}${moment ? html`<br>${time(moment)}` : omitted}</p>` : omitted}
+    ${said ? html`<p class="written">${said}</p>` : omitted}
+    ${await onLedger?.catch(failed) ?? omitted}
+    <div class="reply tight ${outcome ? '' : 'open'}" data-state=${outcome ?? 'open'}>
+      <p><strong>${stateOf(here, message)}</strong></p>${answer ? html`<p class="written">${answer}</p>` : omitted}
+    </div>
+    ${outcome === 'declined' ? html`<p class="soft">${words('messages.appeal')}</p>` : omitted}
+    ${isErased ? html`<p class="soft">${words('messages.isErased')}</p>` : withdrawal(here, message)}`;
+}
+
+/**
+ * @param {any} here
+ * @param {Message} message
+ */
+function stateOf({ names }, { kind, hospital, outcome, ended, due }) {
+  const places = { hospital: names.hospital(hospital), day: day(ended ?? due) };
+  if (!outcome) return words(Date.parse(due ?? '') < nowS() * 1000 ? 'state.late' : kind === 'erasure' ? 'state.openErasure' : 'state.open', places);
+  return words(hasWords(`state.${outcome}`) ? `state.${outcome}` : 'state.answered', places);
+}
+
+/**
+ * An answer is only a promise. The ledger says whether a corrected version exists.
+ * @param {any} here
+ * @param {Message} message
+ */
+async function correctionState({ me }, { record, outcome }) {
+  const { newest } = await get(me, `/v1/records/${record}`);
+  if (newest === record) return outcome === 'agreed' ? html`<p>${words('messages.notCorrected')}</p>` : omitted;
+  return html`<p class="corrected">${words('messages.corrected')}</p>`;
+}
+
+/**
+ * @param {any} here
+ * @param {Message} message
+ */
+function withdrawal(here, { id, kind, hospital, patient, outcome }) {
+  const withdraw = doing(async () => {
+    await sendRequest(here.me, { hospital, patient, id, kind: 'withdrawal' });
+    await here.show();
+    say(words('messages.withdrawn', { hospital: here.names.hospital(hospital) }));
+  });
+  const label = words(outcome ? 'messages.erase' : kind === 'erasure' ? 'messages.withdrawErasure' : 'messages.withdraw');
+  return html`<div class="withdrawal no-print">${sure(`withdraw-${id}`, label, words('messages.eraseSure'), withdraw)}</div>`;
+}

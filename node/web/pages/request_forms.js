@@ -1,0 +1,166 @@
+// The forms in which a patient, or somebody who acts for them, asks a hospital: about a look, a correction, an erasure.
+import { LETTERS, parseDid, rawId, unhex } from '../js/bytes.js';
+import { commit } from '../js/ledger.js';
+import { newRequestId, sendRequest, WORDS_MAX } from '../js/messages.js';
+import { get, getAll } from '../js/node.js';
+import { sealWords } from '../js/seals.js';
+import { loadMoreWords, loadWordsOf, time, words } from '../words/words.js';
+import { askToErase, eraseRecords, mayErase } from './close_file.js';
+import { loadStyle } from './styles.js';
+import { html, omitted } from './template.js';
+import { ask, choice, doing, say, troubleWords } from './view.js';
+
+const CORRECTIONS_SINCE = 1;
+const ABOUT_MAX = 200;
+// Words on the ledger cannot be erased, so the call only points to the request.
+const ON_LEDGER = 'See the request in the privacy officer\'s inbox.';
+
+/** Load what these forms need. Pages with which people begin have none of it. */
+export const prepare = () => Promise.all([loadWordsOf('messages'), loadMoreWords(), loadStyle('/styles/messages.css')]);
+
+/** @type {(label: string, isRequired?: boolean) => unknown} */
+const wordsField = (label, isRequired = true) => html`<label class="field">${label}
+  <textarea name="words" rows="4" maxlength=${WORDS_MAX} ?required=${isRequired}></textarea></label>`;
+
+/** @type {(form: HTMLFormElement, name: string) => string} */
+const typed = (form, name) => String(new FormData(form).get(name) ?? '').trim();
+
+/** @param {string} text */
+const shortened = (text) => [...text].slice(0, ABOUT_MAX).join('');
+
+/**
+ * Show a form in place of any open dialog. After it is sent, Messages shows the request and what `send` returns.
+ * @param {any} here
+ * @param {string} title
+ * @param {unknown} fields
+ * @param {(form: HTMLFormElement, id: string) => Promise<{ told: string, isWrong?: boolean }>} send
+ * @param {unknown} [below]
+ */
+function showForm(here, title, fields, send, below = omitted) {
+  const close = () => /** @type {HTMLDialogElement | null} */ (document.querySelector('dialog[open]'))?.close();
+  // A second press after a lost answer sends the same request.
+  const id = newRequestId();
+  const submit = doing(async (/** @type {HTMLFormElement} */ form) => {
+    say(words('requesting.sending'));
+    const { told, isWrong } = await send(form, id);
+    close();
+    await here.go('messages');
+    say(told, isWrong);
+  });
+  close();
+  ask(title, html`<form id="request" class="stack" @submit=${submit}>${fields}</form>${below}`);
+}
+
+/** @type {(here: any, hospital: string) => { told: string }} */
+const sent = ({ names }, hospital) => ({ told: words('requesting.sent', { hospital: names.hospital(hospital) }) });
+
+/** @type {(here: any, hospital: string) => unknown} */
+const sending = ({ names }, hospital) => html`<p class="soft">${words('requesting.onlyThere', { hospital: names.hospital(hospital) })}</p>
+  <button class="main wide">${words('requesting.send')}</button>`;
+
+/**
+ * After a merger, the successor answers.
+ * @param {any} here
+ * @param {string} member
+ */
+async function presentHospital({ me, hospitals }, member) {
+  if (hospitals.hospitals.some((/** @type {any} */ each) => each.member === member)) return member;
+  const members = await getAll(me, '/v1/members', {}, 'members', 'after');
+  return members.findLast(({ roles, predecessors }) => roles.length && predecessors?.includes(member))?.name ?? member;
+}
+
+/**
+ * @param {any} here
+ * @param {{ member: string, who: string, time: string, reference: string }} look
+ * @param {unknown} more what else the reader can do
+ */
+export function complain(here, { member, who, time: moment, reference }, more) {
+  const { me, patient } = here;
+  showForm(here, words('requesting.complaint'), html`
+    <p class="subject"><strong>${who}</strong><br>${time(moment)}</p>${wordsField(words('requesting.why'))}${sending(here, member)}`,
+  async (form, id) => {
+    const details = { words: typed(form, 'words'), about: shortened(who), time: moment, reference };
+    await sendRequest(me, { hospital: await presentHospital(here, member), patient, kind: 'complaint', id, details });
+    return sent(here, member);
+  }, more);
+}
+
+/**
+ * Put the request for a correction into the patient's trail too, where the hospital cannot deny it.
+ * @param {any} here
+ * @param {string} record
+ * @param {string} hospital
+ */
+async function noteCorrection({ me, network, patient }, record, hospital) {
+  const [status, { encryption_key: key }] = await Promise.all([get(me, '/v1/status'), get(me, `/v1/members/${hospital}`)]);
+  if (status.protocol.version < CORRECTIONS_SINCE) return;
+  const sealed = await sealWords(network, parseDid(patient), me.inception, [unhex(key), me.sealingPublic], ON_LEDGER);
+  await commit(me, network, 'record.request_correction', { record: rawId(LETTERS.record, record), words: sealed }).catch((error) => {
+    if (error.code !== 'correction.pending') throw error;
+  });
+}
+
+/**
+ * @param {any} here
+ * @param {string} record
+ * @param {string} title
+ */
+export async function askForCorrection(here, record, title) {
+  const { me, patient } = here;
+  const { present_custodian: hospital } = await get(me, `/v1/records/${record}`);
+  showForm(here, words('requesting.correction'), html`
+    <p class="subject">${title}</p>${wordsField(words('requesting.whatIsRight'))}${sending(here, hospital)}`,
+  async (form, id) => {
+    await sendRequest(me, { hospital, patient, kind: 'correction', id, record, details: { words: typed(form, 'words'), about: shortened(title) } });
+    return noteCorrection(here, record, hospital).then(() => sent(here, hospital), (error) =>
+      ({ told: `${sent(here, hospital).told} ${words('requesting.notInTrail', { why: troubleWords(error) })}`, isWrong: true }));
+  });
+}
+
+/**
+ * @param {any} here
+ * @param {string} record
+ * @param {string} title
+ */
+export async function askForErasure(here, record, title) {
+  const { me, names } = here;
+  const [{ present_custodian: hospital, versions }, isPermitted] = await Promise.all([get(me, `/v1/records/${record}`), mayErase(here)]);
+  if (!isPermitted) return say(words('requesting.mayNotErase'), true);
+  return showForm(here, words('requesting.erasure'), html`
+    <p class="subject">${title}</p>
+    <p><strong>${words('requesting.eraseDanger')}</strong></p>
+    <p>${words('requesting.eraseWhat', { hospital: names.hospital(hospital) })}</p>
+    ${wordsField(words('requesting.eraseWhy'), false)}
+    <button class="grave wide">${words('requesting.erase')}</button>`,
+  async (form) => {
+    // The ledger comes first: the record must close also while its hospital is offline.
+    const all = await Promise.all(versions.map((/** @type {string} */ each) => get(me, `/v1/records/${each}`)));
+    await eraseRecords(here, all.filter(({ erasure }) => !erasure).map((each) => each.record));
+    const missed = await askToErase(here, [hospital], record, { words: typed(form, 'words'), about: shortened(title) });
+    return { told: `${words('requesting.erased')} ${missed}`.trim(), isWrong: Boolean(missed) };
+  });
+}
+
+/**
+ * A request that is about no single look or record.
+ * @param {any} here
+ * @param {string} [kind]
+ */
+export function askAnything(here, kind) {
+  const { me, names, patient, hospitals } = here;
+  /** @type {string[]} */
+  const members = hospitals.hospitals.map((/** @type {any} */ each) => each.member);
+  showForm(here, words('requesting.new'), html`
+    <fieldset><legend class="heard">${words('requesting.kind')}</legend>
+      ${['complaint', 'correction', 'erasure'].map((each) => choice('kind', each, words(`requesting.about.${each}`), null, each === kind))}</fieldset>
+    <label class="field">${words('requesting.to')}<select name="hospital">${members.map((each) => html`
+      <option value=${each} ?selected=${each === hospitals.member}>${names.hospital(each)}</option>`)}</select></label>
+    ${wordsField(words('requesting.words'))}
+    <p class="soft">${words('requesting.onlyChosen')}</p>
+    <button class="main wide">${words('requesting.send')}</button>`,
+  async (form, id) => {
+    const hospital = typed(form, 'hospital');
+    await sendRequest(me, { hospital, patient, kind: typed(form, 'kind'), id, details: { words: typed(form, 'words') } });
+    return sent(here, hospital);
+  });
+}

@@ -1,0 +1,81 @@
+// One request of a patient, as the privacy officer sees and answers it.
+import { Trouble } from '../../js/errors.js';
+import { WORDS_MAX } from '../../js/messages.js';
+import { day, time, words } from '../../words/words.js';
+import { html, omitted } from '../template.js';
+import { choice, doing, say } from '../view.js';
+import { askNode, facts, field, kindWords, patientWords } from './officer.js';
+
+/**
+ * @typedef {{ id: string, kind: string, patient: any, author: string, time: string, due: string, words: string, about: string,
+ *   look_time: string, reference: string, record: string | null, category: string | null, corrected_by: string | null,
+ *   erasure: string | null, outcome: string | null, ended: string | null, answer: string, answered_by: string }} Request
+ */
+
+/** @param {Request} request */
+export const addressOf = ({ id, patient }) => `#request/${id}-${encodeURIComponent(patient.did)}`;
+
+/** @param {any} here */
+export async function show(here) {
+  const [, id, patient] = here.argument.match(/^([0-9a-f]{32})-(did:.+)$/) ?? [];
+  /** @type {Request[]} */
+  const requests = patient ? (await askNode(here, 'requests', { patient, limit: 1000 })).requests : [];
+  const request = requests.find((each) => each.id === id);
+  if (!request) throw new Trouble('message.not_found', 'the hospital has no such request');
+  const others = requests.filter((each) => each !== request);
+  return html`<div class="officer stack">
+    <p class="no-print"><a href="#inbox">${words('case.back')}</a></p>
+    <h1>${words(`task.${request.kind}`)}: ${patientWords(request.patient)}</h1>
+    <div id="case">
+      <div class="stack">
+        <section class="card stack" id="asked-for">
+          ${request.words ? html`<blockquote>${request.words}</blockquote>` : html`<p class="soft">${words('asked.noWords')}</p>`}
+          ${facts(factsOf(request))}
+          <p><a href="#complaints/${encodeURIComponent(patient)}">${words('asked.toList')}</a></p>
+        </section>
+        ${others.length ? html`<section class="card tight"><h2>${words('asked.others')}</h2><ul class="lines">${others.map((each) => html`
+          <li><a href=${addressOf(each)}>${words(`task.${each.kind}`)}, ${day(each.time)}</a>${words(`asked.is.${each.outcome ?? 'open'}`)}</li>`)}</ul></section>` : omitted}
+      </div>
+      ${request.outcome ? answerOf(request) : answerForm(here, request)}
+    </div>
+  </div>`;
+}
+
+/** @param {Request} request */
+function factsOf({ kind, patient, author, time: sent, due, outcome, about, look_time: looked, reference, record, category, corrected_by: corrected, erasure }) {
+  return [
+    [words('asked.sent'), author === patient.did ? time(sent) : words('asked.byOther', { time: time(sent), end: author.slice(-6) })],
+    [words('inbox.due'), !outcome && day(due)],
+    [words(kind === 'complaint' ? 'asked.look' : 'asked.title'), [about, looked && time(looked)].filter(Boolean).join(' · ')],
+    [words('asked.reference'), reference],
+    [words('asked.record'), record && html`${kindWords([category])} <span class="code">${record}</span>`],
+    [words('asked.state'), kind === 'correction' ? record && words(corrected ? 'asked.corrected' : 'asked.notCorrected')
+      : erasure && words(`asked.erasure.${erasure}`)],
+  ];
+}
+
+/** @param {Request} request */
+const answerOf = ({ outcome, ended, answer, answered_by: by }) => html`<section class="card tight" id="answer">
+  <h2>${words(`asked.is.${outcome}`)}</h2><p class="soft">${[time(ended), by].filter(Boolean).join(' · ')}</p><p class="written">${answer}</p></section>`;
+
+/**
+ * @param {any} here
+ * @param {Request} request
+ */
+function answerForm(here, { id, kind, patient }) {
+  const send = doing(async (/** @type {HTMLFormElement} */ form) => {
+    const typed = new FormData(form);
+    await askNode(here, 'answer', { id, patient: patient.did, outcome: typed.get('outcome'), words: typed.get('words'), by: typed.get('by') ?? '' });
+    await here.go('inbox');
+    say(words('asked.answered'));
+  });
+  return html`<form class="card stack no-print" id="verdict" @submit=${send}>
+    <fieldset><legend>${words('asked.answer')}</legend>
+      <div>${['agreed', 'declined'].map((each) => choice('outcome', each, words(`asked.${each}`)))}</div></fieldset>
+    <p class="soft">${words(`asked.hint.${kind}`)}</p>
+    <label class="field">${words('asked.words')}<textarea name="words" rows="6" maxlength=${WORDS_MAX} required></textarea></label>
+    ${here.me.isByLogin ? omitted : field('by', words('unusual.name'), { required: true, maxlength: 200 })}
+    <p><button class="main wide" id="send">${words('asked.send')}</button></p>
+    <p class="soft">${words('asked.final')}</p>
+  </form>`;
+}
