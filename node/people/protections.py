@@ -81,7 +81,8 @@ class Protections:
 
     async def learn(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> None:
         """Set or end marks, and have the other members told."""
-        if marks and await in_thread(self.note, numbers, marks):
+        has_changed = await in_thread(self.note, numbers, marks) if marks else False
+        if has_changed:
             self.on_change()
 
     def note(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> bool:
