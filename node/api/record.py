@@ -289,13 +289,12 @@ async def _page_of_records(
 SUMMARY_COUNTS = {"allergy": 1000, "medication": 256, "condition": 256, "laboratory": 128, "vital-signs": 32}
 SUMMARY_COUNTS |= {"imaging": 8, "procedure": 64, "device": 32, "immunization": 32, "note": 24, "document": 16}
 SUMMARY_COUNTS |= {"genetics": 32}  # Inherited diseases are filed there.
-"""How many records of each category a summary opens at most. Every record that is opened is a line in the trail."""
+"""How many of the newest records of each category a summary opens. Every opened record is a line in the trail."""
 _SORTED_TYPES = {"medication": "MedicationRequest", "laboratory": "Observation", "vital-signs": "Observation"}
 """The type of record in each category that custodians can sort by date."""
-_CHECKED_COUNTS = {"laboratory": 640, "note": 128, "document": 256}
-"""The custodians look for paperwork and lasting facts among so many of the newest records: ``FOUND_MAX`` in all."""
-_LASTING_MAX = 16
-"""The blood group of some patients is tested every week. That must not crowd out their newest results."""
+_WITH_PAPERWORK = ("laboratory", "note", "document")
+_WITH_LASTING = ("medication", "condition", "vital-signs", "imaging", "procedure")
+"""Custodians are asked about these categories only if the summary cannot open all of their records."""
 _UNDATED = 10_000
 
 
@@ -348,23 +347,35 @@ async def _show_overview(
 async def _relevances(
     services: Services, patient: bytes, reader: bytes, kinds: Mapping[str, Sequence[Record]]
 ) -> dict[str, Relevance]:
-    checked = (each.record for kind, most in _CHECKED_COUNTS.items() for each in kinds.get(kind, [])[:most])
-    request = RelevanceRequest(
-        patient, reader, services.ledger.head.header.height, tuple(map(IdKind.RECORD.parse, checked))
-    )
-    return {IdKind.RECORD.id(raw): each for raw, each in (await services.catalogue.relevances(request)).items()}
+    """Ask the custodians for paperwork and lasting facts among the newest ``FOUND_MAX`` records of each category."""
+    crowded = [kind for kind in _WITH_LASTING if len(kinds.get(kind, [])) > SUMMARY_COUNTS[kind]]
+    checked = (each.record for kind in (*_WITH_PAPERWORK, *crowded) for each in kinds.get(kind, [])[:FOUND_MAX])
+    found = dict[str, Relevance]()
+
+    async def ask(records: tuple[bytes, ...]) -> None:
+        request = RelevanceRequest(patient, reader, services.ledger.head.header.height, records)
+        told = await services.catalogue.relevances(request)
+        found.update({IdKind.RECORD.id(raw): each for raw, each in told.items()})
+
+    records = tuple(map(IdKind.RECORD.parse, checked))
+    async with trio.open_nursery() as nursery:
+        for first in range(0, len(records), FOUND_MAX):
+            nursery.start_soon(ask, records[first : first + FOUND_MAX])
+    return found
 
 
 def _for_summary(category: str, same: Sequence[Record], relevances: Mapping[str, Relevance]) -> list[Record]:
-    """Return the records of a category that a summary opens: lasting facts, then the newest, and no paperwork."""
-    wanted = [each for each in same[: _CHECKED_COUNTS.get(category)] if relevances.get(each.record) != "paperwork"]
-    lasting = {*islice((each.record for each in wanted if relevances.get(each.record) == "lasting"), _LASTING_MAX)}
+    """Return what a summary opens of a category: the newest, as many older lasting facts, and no paperwork."""
     most = SUMMARY_COUNTS[category]
+    wanted = [each for each in same[:FOUND_MAX] if relevances.get(each.record) != "paperwork"]
+    newest = wanted[:most]
     if category == "laboratory" and same:
         # Results of earlier years are not worth the reads that the questionnaires have saved.
         since = min(map(_year, same[:most]))
-        wanted = [each for each in wanted if each.record in lasting or _year(each) >= since]
-    return sorted(wanted, key=lambda each: each.record not in lasting)[:most]
+        newest = [each for each in newest if _year(each) >= since]
+    taken = {each.record for each in newest}
+    lasting = (each for each in wanted if each.record not in taken and relevances.get(each.record) == "lasting")
+    return [*newest, *islice(lasting, most)]
 
 
 def _year(record: Record) -> int:

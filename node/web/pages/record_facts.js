@@ -3,8 +3,8 @@ import { plainText, textOf } from '../js/note_text.js';
 import { hasWords, words } from '../words/words.js';
 import { dosageOf } from './summary/dosage.js';
 import { Elements, numberWords, quantityWords, rangeWords, ratioWords } from './summary/elements.js';
-import { list, named, string, unique } from './summary/entries.js';
-import { medicineName } from './summary/medicines.js';
+import { list, named, qualifiersOf, string, unique } from './summary/entries.js';
+import { ingredientsOf, medicineName } from './summary/medicines.js';
 import { momentWords, periodWords } from './summary/timing.js';
 import { judge, measured } from './summary/values.js';
 
@@ -15,25 +15,28 @@ import { judge, measured } from './summary/values.js';
 
 /** For each label, in the order of the page: its elements, without the type that FHIR adds to the name of a choice. */
 const ELEMENTS = {
-  what: 'code vaccineCode title name deviceName substance',
+  what: 'code vaccineCode title name deviceName substance device event detail',
+  qualifier: '',
   medicine: 'medication',
+  ingredients: 'ingredient',
+  form: 'form',
   forbidden: 'doNotPerform',
   result: 'value dataAbsentReason',
   flag: 'interpretation',
   range: 'referenceRange',
   dose: 'dosageInstruction dosage doseQuantity',
-  reaction: 'manifestation',
-  severity: 'severity',
+  reaction: 'manifestation complication',
+  severity: 'severity seriousness stage',
   risk: 'criticality',
   status: 'status docStatus clinicalStatus lifecycleStatus',
   certainty: 'verificationStatus',
   statusReason: 'statusReason',
   intent: 'intent',
   reported: 'reported',
-  reason: 'reasonCode reasonReference',
+  reason: 'reasonCode reasonReference diagnosis suspectEntity',
   conclusion: 'conclusion conclusionCode summary outcome',
   kind: 'type class category',
-  when: 'effective occurrence performed period date whenHandedOver',
+  when: 'effective occurrence performed period date whenHandedOver timing',
   began: 'onset',
   ended: 'abatement',
   last: 'lastOccurrence',
@@ -47,7 +50,7 @@ const ELEMENTS = {
   method: 'method',
   sample: 'specimen',
   amount: 'quantity',
-  lot: 'lotNumber serialNumber',
+  lot: 'lotNumber serialNumber udiCarrier',
   maker: 'manufacturer',
   about: 'subject patient',
   focus: 'focus relationship',
@@ -58,9 +61,9 @@ const ELEMENTS = {
   file: 'content presentedForm',
   text: 'text',
 };
-const LABELS = new Map(Object.entries(ELEMENTS).flatMap(([label, names]) => names.split(' ').map((name) => [name, label])));
+const LABELS = new Map(Object.entries(ELEMENTS).flatMap(([label, names]) => names.split(' ').filter(Boolean).map((name) => [name, label])));
 const CHOICE = /(CodeableConcept|Reference|DateTime|Instant|Period|Quantity|Range|Ratio|String|Boolean|Integer|Age|Time|Date)$/;
-const PARTS = ['component', 'reaction', 'section', 'condition'];
+const PARTS = ['component', 'reaction', 'section', 'condition', 'provision', 'activity', 'detail'];
 // These serve programs: they tell a reader nothing that the other elements do not.
 const TECHNICAL = ['resourceType', 'id', 'meta', 'identifier', 'language', 'contained', 'encounter', 'entry'];
 const DEPTH_MAX = 6;
@@ -73,6 +76,9 @@ function codeWords(code) {
 
 /** @param {Fhir} name */
 const nameWords = (name) => string(name.text) || [...list(name.prefix), ...list(name.given), name.family].map(string).filter(Boolean).join(' ');
+
+/** @type {(value: Fhir) => any} The one element that a part such as a participant or a stage is about. */
+const wrappedIn = (value) => value.actor ?? value.individual ?? value.location ?? value.condition ?? value.instance ?? value.summary ?? value.carrierHRF;
 
 /**
  * Return the words for a value of any type, by its form; empty if the page has none.
@@ -92,8 +98,8 @@ function valueWords(value, follow) {
   }
   if (value.family || value.given) return nameWords(value);
   if (value.reference) return string(value.display) || titleOf(follow(value));
-  const actor = value.actor ?? value.individual ?? value.location;
-  if (actor && !actor.actor && !actor.individual && !actor.location) return valueWords(actor, follow);
+  const inner = wrappedIn(value);
+  if (inner && !wrappedIn(inner)) return valueWords(inner, follow);
   const amount = [quantityWords, rangeWords, ratioWords, periodWords].map((toWords) => Elements.read(value, [], toWords)).find(Boolean);
   return amount || codeWords(named(value) || string(value.display) || string(value.name) || string(value.code));
 }
@@ -119,6 +125,8 @@ function chartWords(element, entry, find) {
   const { range, flag } = judge(element, value ?? { unit: '' });
   return {
     result: value ? `${value.text} ${value.unit}`.trim() : '',
+    qualifier: qualifiersOf(element.code).join(', '),
+    ingredients: ingredientsOf(element, entry, find).join(' / '),
     range,
     flag,
     dose: dosageOf(element, entry.now).text,
@@ -148,7 +156,7 @@ export function factsOf(entry, find) {
       const label = LABELS.get(name) ?? LABELS.get(name.replace(CHOICE, '')) ?? '';
       if (TECHNICAL.includes(name) || ofChart[label] || (name === 'text' && isGenerated(element, values))) continue;
       for (const value of list(values)) {
-        const inner = PARTS.includes(name) && depth < DEPTH_MAX && value && typeof value === 'object' ? factsIn(value, depth + 1) : [];
+        const inner = PARTS.includes(name) && depth < DEPTH_MAX && value && typeof value === 'object' && !value.reference && !value.display ? factsIn(value, depth + 1) : [];
         const text = label && say(value);
         if (inner.length) parts.push({ label: words(name === 'reaction' ? 'fact.reaction' : 'fact.part'), texts: [], parts: inner });
         else if (text) found.get(label)?.push(text);

@@ -361,6 +361,9 @@ async def test_a_summary_takes_the_newest_results_of_a_year_also_if_they_were_ad
     assert [made[each["record"]] for each in summary.json()["records"]] == [9, 8, 7, 5]
 
 
+RESOLVED = {"coding": [{"code": "resolved"}]}
+
+
 def stay(status: str, **period: str) -> dict[str, Any]:
     return {"resourceType": "Encounter", "status": status, "class": {"code": "IMP"}, "period": period}
 
@@ -371,16 +374,23 @@ def result(code: str, category: str = "laboratory") -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("reader", "at"), [(ANA, "north"), (BEN, "south")])
-async def test_a_summary_has_old_alerts_a_stay_and_the_blood_group_but_no_bills_or_questionnaires(
+async def test_a_summary_has_old_warnings_and_current_medicines_but_no_bills_or_questionnaires(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, reader: Actor, at: str
 ) -> None:
-    for category in ("laboratory", "document", "note"):
-        monkeypatch.setitem(SUMMARY_COUNTS, category, 2)
+    for category, most in {"laboratory": 2, "document": 1, "note": 1, "medication": 1, "condition": 1}.items():
+        monkeypatch.setitem(SUMMARY_COUNTS, category, most)
     (tmp_path / "2").mkdir()
     hospitals, made = Hospitals(tmp_path / "2", version=2), {}
     hospitals.chain.grant(OTTO, provision(practitioners=(reader.key,), purposes=("TREAT",)))
     records = {
         "blood group": ("laboratory", 2012, result("882-1")),
+        "critical": ("laboratory", 2015, result("2823-3") | {"interpretation": [{"coding": [{"code": "HH"}]}]}),
+        "warfarin": ("medication", 2019, {"resourceType": "MedicationStatement", "status": "active"}),
+        "old infusion": ("medication", 2023, {"resourceType": "MedicationAdministration", "status": "completed"}),
+        "infusion": ("medication", 2024, {"resourceType": "MedicationAdministration", "status": "completed"}),
+        "epilepsy": ("condition", 2001, {"resourceType": "Condition"}),
+        "cough": ("condition", 2023, {"resourceType": "Condition", "clinicalStatus": RESOLVED}),
+        "cold": ("condition", 2024, {"resourceType": "Condition", "clinicalStatus": RESOLVED}),
         "old potassium": ("laboratory", 2020, result("2823-3")),
         "potassium": ("laboratory", 2023, result("2823-3")),
         "income": ("laboratory", 2024, result("63586-2")),
@@ -403,8 +413,9 @@ async def test_a_summary_has_old_alerts_a_stay_and_the_blood_group_but_no_bills_
     hospitals.chain.close()
 
     opened = {made[each["record"]] for each in summary["records"]}
-    assert opened == {"blood group", "potassium", "pregnancy", "alert", "stay", "plan"}
-    assert [each["paperwork"] for each in summary["kinds"]] == [1, 1, 1]
+    newest = {"potassium", "pregnancy", "plan", "infusion", "cold"}
+    assert opened == newest | {"blood group", "critical", "alert", "stay", "warfarin", "epilepsy"}
+    assert [each["paperwork"] for each in summary["kinds"] if "paperwork" in each] == [1, 1, 1]
 
 
 async def test_lists_show_the_hospitals_number_and_not_a_social_security_number(hospitals: Hospitals) -> None:

@@ -102,7 +102,7 @@ test('entries with one general code keep their own names and reactions', async (
   const refuted = allergy(coded('Latex', 'UNK'), '', { verificationStatus: { coding: [{ code: 'refuted' }] } });
   await assertSeen([allergy(coded('Penicillin', 'UNK'), 'Anaphylaxis'), allergy(coded('Strawberries', 'UNK'), 'Itching'), refuted,
     problem('Protein C deficiency'), problem('Antithrombin deficiency')].map(north),
-  ['Penicillin: Anaphylaxis', 'Strawberries: Itching', 'Antithrombin deficiency since 2020', 'Protein C deficiency since 2020']);
+  ['Penicillin: Anaphylaxis', 'Strawberries: Itching', 'Antithrombin deficiency recorded 2020', 'Protein C deficiency recorded 2020']);
 });
 
 test('a medicine that the patient reports taking is current', async () => {

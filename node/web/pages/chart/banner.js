@@ -63,14 +63,14 @@ const groupOf = (id, gaps, tags, more) => html`<section data-section=${id}><h2>$
   tags.length ? html`<ul>${tags}</ul>` : omitted}${more}</section>`;
 
 /**
- * Draw a stay that goes on, allergies, alerts and the blood group. Alerts include forbidden medicines, pregnancy and "do not resuscitate".
+ * Draw a stay that goes on, allergies, alerts and the blood group. Alerts include forbidden medicines, pregnancy, allergies among the problems, and "do not resuscitate".
  * @param {Contents} contents
  * @param {HTMLElement} place
  */
 export function drawWarnings(contents, place) {
   const [allergies, flags] = [contents.section('allergies'), contents.section('alerts')];
-  const others = ['medicines', 'problems'].flatMap((id) => contents.section(id).lines).filter(({ isWarning }) => isWarning);
-  const alerts = [...flags.lines.map((line) => tagOf(contents, line)), ...others.map((line) => tagOf(contents, line, line.stressed))];
+  const others = ['medicines', 'problems', 'results'].flatMap((id) => contents.section(id).lines).filter(({ isWarning }) => isWarning);
+  const alerts = [...flags.lines.map((line) => tagOf(contents, line)), ...others.map((line) => tagOf(contents, line, [...line.stressed, line.moment && dateOf(line), ...sourceOf(contents, line)].filter(Boolean)))];
   const groups = contents.section('results').lines.filter(({ isBloodGroup }) => isBloodGroup);
   const { stays } = contents.summary;
   render([

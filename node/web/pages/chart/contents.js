@@ -2,6 +2,7 @@
 import { listed, words } from '../../words/words.js';
 import { concerns } from '../gaps.js';
 import { entriesOf } from '../summary/contents.js';
+import { isDenial as saysNone } from '../summary/denials.js';
 import { finder, grouped, unique } from '../summary/entries.js';
 import { eventsOf } from '../summary/events.js';
 import { MEDICINES } from '../summary/medicines.js';
@@ -57,7 +58,7 @@ export class Contents {
   }
 
   /**
-   * A denial such as "no known allergy" loses its reassuring words while the section has a gap, or other lines.
+   * A denial such as "no known allergy" loses its reassuring words while the section has a gap or other lines, or a letter, problem or alert may contradict it.
    * @param {string} id
    * @returns {Section}
    */
@@ -65,7 +66,8 @@ export class Contents {
     const section = this.summary.sections.find((each) => each.id === id) ?? { id, lines: [], leftOut: [] };
     const { reasons, unread } = this.lacks(id);
     const hasGap = reasons.length > 0 || unread > 0;
-    if (!hasGap && section.lines.every(({ isDenial, isQuiet, passage }) => isDenial || isQuiet || passage !== undefined)) return section;
+    const isElsewhere = id === 'allergies' && this.summary.sections.some(({ lines }) => lines.some(({ isAllergy }) => isAllergy));
+    if (!hasGap && !isElsewhere && section.lines.every(({ isDenial, isQuiet, passage }) => isDenial || isQuiet || saysNone({ text: passage }))) return section;
     const title = words(hasGap ? 'chart.denialWithGap' : 'chart.denialContradicted');
     return { ...section, lines: section.lines.map((line) => (line.isDenial ? { ...line, title, isQuiet: true } : line)) };
   }

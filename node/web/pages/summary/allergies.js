@@ -2,11 +2,14 @@
 import { words } from '../../words/words.js';
 import { denialLines, isDenial } from './denials.js';
 import {
-  aboutOther, alike, dayAndHospital, hasCode, isRefuted, isWithdrawn, line, list, named, notesOf, relating, Section, specificCodes, string, unique,
+  aboutOther, alike, codes, dayAndHospital, hasCode, isRefuted, isWithdrawn, line, list, named, notesOf, relating, Section, specificCodes, string, unique,
 } from './entries.js';
 
 const NOT_ASKED = ['no-allergy-info', '1631000175102'];
 const PAST_RANK = 10;
+const ALLERGY_WORDS = /allerg(y|ies|ien?)\b|allergic (to|reaction)|anaphyla|hypersensitivity|überempfindlich|unverträglich/i;
+// ICD-10: an allergy in the history, and anaphylaxis.
+const ALLERGY_CODES = /^(Z88|Z91\.?0|T78\.?[0-24]|T88\.?6)/;
 
 const allergen = (name) => name.toLowerCase().replace(/^(allergy|intolerance|hypersensitivity|allergic reaction) (to|caused by) /, '')
   .replace(/^allergie gegen /, '').replace(/[ -]?(allergy|allergie|intolerance|hypersensitivity)$/, '').replace(/s$/, '');
@@ -31,17 +34,23 @@ export function contradictedAmong(entries) {
   return valid.some((each) => !saysNone(each) && !isNotAsked(each)) ? valid.filter(saysNone) : [];
 }
 
+/** Whether a problem or an alert may be an allergy. Many hospitals write "allergy to penicillin" only there. */
+export const namesAllergy = (concept) => !isDenial(concept) && (ALLERGY_WORDS.test(named(concept)) || codes(concept).some((code) => ALLERGY_CODES.test(code)));
+
 /** What some resources say about one allergy. */
 export function allergyFacts(said) {
   const reactions = said.flatMap(({ reaction }) => list(reaction)).filter(Boolean);
-  const signs = reactions.flatMap(({ manifestation, severity, description }) =>
-    [...list(manifestation).map((each) => (severity === 'severe' ? words('chart.severe', { sign: named(each) }) : named(each))), string(description)]);
+  const hasSeveral = new Set(reactions.map(({ substance }) => named(substance))).size > 1;
+  const signs = reactions.flatMap(({ manifestation, severity, description, substance }) => {
+    const all = unique([...list(manifestation).map((each) => (severity === 'severe' ? words('chart.severe', { sign: named(each) }) : named(each))), string(description)]);
+    return hasSeveral && named(substance) && all.length ? words('chart.signsFrom', { signs: all.join(', '), substance: named(substance) }) : all;
+  });
   // Some systems name the substances only in the reactions, and have a class such as "Antibiotics" as the code, or none.
   const own = named(said[0].code);
   const substances = unique(reactions.map(({ substance }) => named(substance))).filter((each) => allergen(each) !== allergen(own)).join(', ');
   return {
     title: (own && substances ? `${own} (${substances})` : own || substances) || words('chart.unnamedAllergy'),
-    signs: unique(signs).join(', '),
+    signs: unique(signs).join(hasSeveral ? '; ' : ', '),
     isHigh: said.some(({ criticality }) => criticality === 'high') || reactions.some(({ severity }) => severity === 'severe'),
   };
 }

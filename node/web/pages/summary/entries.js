@@ -23,16 +23,24 @@ export const dayAndHospital = (entry, when = entry.when) => ({ day: dayWords(whe
 export const codings = (concept) => list(concept?.coding).filter(Boolean);
 export const codes = (concept) => (string(concept) ? [concept] : codings(concept).map(({ code }) => string(code)).filter(Boolean));
 export const hasCode = (concept, ...wanted) => codes(concept).some((code) => wanted.includes(code));
-export const rawName = (concept) => string(concept?.text) || codings(concept).map(({ display }) => string(display)).find(Boolean)
-  || codes(concept)[0] || '';
+const isSpecific = ({ system, code }) => Boolean(string(code)) && !GENERAL.test(code) && !/NullFlavor|data-absent-reason/i.test(string(system));
+/** The name that somebody wrote or chose. "Drug allergy" or "unknown" never hides a coding that says more. */
+export const writtenName = (concept) => string(concept?.text)
+  || [...codings(concept).filter(isSpecific), ...codings(concept)].map(({ display }) => string(display)).find(Boolean) || '';
+export const rawName = (concept) => writtenName(concept) || codes(concept)[0] || '';
 // SNOMED CT writes the kind of a concept behind its name: "Migraine (disorder)".
 const TAGS = ['disorder', 'finding', 'situation', 'person', 'procedure', 'regime/therapy', 'event', 'substance', 'organism', 'product',
   'physical object', 'qualifier value', 'medicinal product', 'clinical drug', 'occupation', 'social concept'];
 export const TAG = new RegExp(` \\((${TAGS.join('|')})\\)$`);
 export const named = (concept) => rawName(concept).replace(TAG, '');
 /** The codes that say what something is, each as `system|code`. */
-export const specificCodes = (concept) => unique(codings(concept).filter(({ system, code }) => string(code) && !GENERAL.test(code) && !/NullFlavor|data-absent-reason/i.test(string(system)))
-  .map(({ system, code }) => `${string(system)}|${code}`)).sort();
+export const specificCodes = (concept) => unique(codings(concept).filter(isSpecific).map(({ system, code }) => `${string(system)}|${code}`)).sort();
+/** Germany writes the side of the body, and whether a diagnosis is suspected or excluded, in extensions of a coding. */
+export const qualifiersOf = (concept) => unique(codings(concept).flatMap(({ extension }) => list(extension)).map((each) => {
+  const [kind] = string(each?.url).match(/(seitenlokalisation|diagnosesicherheit)$/) ?? [];
+  const { code, display } = (kind && each.valueCoding) || {};
+  return hasWords(`chart.${kind}.${string(code)}`) ? words(`chart.${kind}.${code}`) : string(display) || string(code);
+}));
 
 export const momentOf = (resource) => [resource.effectiveDateTime, resource.effectiveInstant, resource.effectivePeriod?.start,
   resource.occurrenceDateTime, resource.performedDateTime, resource.performedPeriod?.start, resource.authoredOn,
@@ -116,7 +124,7 @@ export class Section {
   }
 
   /** Leave out the entries for which `isLeft` holds, and return the others. */
-  without(why, entries, isLeft, nameOf = () => '') {
+  without(why, entries, isLeft, nameOf = /** @type {(entry: any) => string} */ (() => '')) {
     for (const entry of entries.filter(isLeft)) this.leave(why, entry, nameOf(entry));
     return entries.filter((entry) => !isLeft(entry));
   }

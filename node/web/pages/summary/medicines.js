@@ -5,7 +5,7 @@ import { denialLines, isDenial } from './denials.js';
 import { dosageOf, dosagesIn } from './dosage.js';
 import { Elements, ratioWords } from './elements.js';
 import {
-  aboutOther, alike, byWhom, dayWords, line, list, named, notesOf, relating, Section, specificCodes, statusWords, string, unique,
+  aboutOther, alike, byWhom, dayWords, line, list, named, notesOf, relating, Section, specificCodes, statusWords, string, unique, writtenName,
 } from './entries.js';
 import { periodWords, phaseOf } from './timing.js';
 
@@ -13,9 +13,11 @@ export const MEDICINES = ['MedicationRequest', 'MedicationStatement', 'Medicatio
 // What was handed out or given this recently may still act, and nobody else may have told of it.
 const RECENT_YEARS = 0.5;
 const STOP_YEARS = 1;
+// British systems call a prescription completed once it is issued. A course that has just ended may also explain today's signs.
+const COURSE_YEARS = 1 / 12;
 const PROPOSED = ['proposal', 'plan', 'option'];
 const STOPPED = ['stopped', 'cancelled', 'not-taken', 'declined', 'not-done'];
-const GROUPS = { forbidden: '', current: '', stopped: 'stopped', lapsed: 'stopped', given: 'given', planned: 'planned' };
+const GROUPS = { forbidden: '', current: '', stopped: 'stopped', lapsed: 'stopped', completed: 'stopped', given: 'given', planned: 'planned' };
 const PLANNED = ['draft', 'intended', 'preparation'];
 const SALTS = /(?<=\S) (hydrochloride|hcl|sodium|potassium|calcium|sulfate|maleate|tartrate|succinate|besylate|mesylate|fumarate|citrate|acetate|phosphate)$/;
 const PLACES = Object.entries({
@@ -41,8 +43,9 @@ function stateOf({ resource, type, when }, now) {
   if (STOPPED.includes(resource.status)) return 'stopped';
   if (resource.status === 'completed') {
     if (resource.statusReason) return 'stopped';
-    const isOld = yearsOld(dated(string(resource.effectivePeriod?.end) || when, now), now) > RECENT_YEARS;
-    return ['MedicationDispense', 'MedicationAdministration'].includes(type) && !isOld ? 'given' : 'ended';
+    const last = dated([when, ...periods.map((period) => string(period?.end))].sort().at(-1), now);
+    if (['MedicationDispense', 'MedicationAdministration'].includes(type)) return yearsOld(last, now) > RECENT_YEARS ? 'ended' : 'given';
+    return last.isFuture || yearsOld(last, now) < COURSE_YEARS ? 'completed' : 'ended';
   }
   if (PLANNED.includes(resource.status) || isProposed(resource)) return 'planned';
   return periods.length > 0 && periods.every((period) => phaseOf(period, now) < 0) ? 'lapsed' : 'current';
@@ -51,14 +54,20 @@ function stateOf({ resource, type, when }, now) {
 /** The latest day on which a medicine can have been stopped. The day of its order says nothing about that. */
 const stoppedBy = ({ resource, now }) => dated([resource.effectivePeriod?.end, resource.meta?.lastUpdated].map(string).find(Boolean) ?? '', now);
 
-/** The coded medicine of an entry, and its name. A preparation without a name is called by its ingredients. */
+/** Each ingredient of a Medication with its strength. */
+export const ingredientsOf = (medication, entry, find) => list(medication?.ingredient).map((each) => {
+  const item = named(each?.itemCodeableConcept) || string(each?.itemReference?.display) || named(find(entry, each?.itemReference)?.code);
+  return `${item || '?'} ${Elements.read(each?.strength, [], ratioWords)}`.trim();
+});
+
+/** The coded medicine of an entry, and its name, and what it contains. A preparation without a name is called by its ingredients. */
 export function medicineName(entry, find) {
   const { medicationCodeableConcept, medicationReference } = entry.resource;
   const medication = find(entry, medicationReference);
   const concept = [medicationCodeableConcept, medication?.code].find(named);
-  const ingredients = list(medication?.ingredient).map((each) =>
-    `${named(each?.itemCodeableConcept) || string(each?.itemReference?.display) || '?'} ${Elements.read(each?.strength, [], ratioWords)}`.trim());
-  return { concept, name: named(concept) || string(medicationReference?.display) || ingredients.join(' / ') };
+  const ingredients = ingredientsOf(medication, entry, find);
+  // A bare number, such as a German PZN, is the last choice.
+  return { concept, ingredients, name: (writtenName(concept) && named(concept)) || string(medicationReference?.display) || ingredients.join(' / ') || named(concept) };
 }
 
 /** In words: whether one entry's medicine is taken (`state`), and why (`reason`). `isPlain`: it is simply current. */
@@ -85,10 +94,11 @@ export function medicineFacts(entry, find, now) {
 export function medicines(entries, find, now) {
   const section = new Section('medicines');
   const all = section.valid(entries).map((entry) => {
-    const { concept, name } = medicineName(entry, find);
+    const { concept, name, ingredients } = medicineName(entry, find);
     const [state, facts] = [stateOf(entry, now), medicineFacts(entry, find, now)];
     return {
-      ...entry, state, facts, name, title: name || words('chart.unnamedMedicine'), keys: [...specificCodes(concept), substance(name)],
+      ...entry, state, facts, name, title: name || words('chart.unnamedMedicine'), keys: [...specificCodes(concept), ...[name, ...ingredients].filter((each) => !each.startsWith('?')).map(substance)],
+      contents: ingredients.length > 0 && name !== ingredients.join(' / ') && words('chart.contains', { ingredients: ingredients.join(' / ') }),
       dosage: dosageOf(entry.resource, now).text, said: notesOf(entry.resource), isDenial: state === 'current' && isDenial(concept),
     };
   });
@@ -96,7 +106,7 @@ export function medicines(entries, find, now) {
   const related = relating(all, ({ keys }) => keys);
   const isOver = (entry) => entry.state === 'ended' || (entry.state === 'stopped' && yearsOld(stoppedBy(entry), now) > STOP_YEARS);
   const shown = section.without('chart.left.ended', all.filter((each) => !each.isDenial), isOver, ({ title, said }) => [title, ...said].join(', '));
-  const wordsOf = ({ name, record, dosage, state, facts, said, hospital, resource }) => [name || record, dosage, state, facts, said, hospital, isReported(resource)];
+  const wordsOf = ({ name, record, contents, dosage, state, facts, said, hospital, resource }) => [name || record, contents, dosage, state, facts, said, hospital, isReported(resource)];
   for (const same of alike(shown, wordsOf)) section.lines.push(medicineLine(same, unique(same.flatMap(related)), find, now));
   return section.done((a, b) => a.title.localeCompare(b.title, undefined, { sensitivity: 'base' }) || newestFirst(a, b));
 }
@@ -118,7 +128,7 @@ function conflictWords(entry, other) {
 function medicineLine(same, related, find, now) {
   const [entry] = same;
   const { resource, facts, state, title, said } = entry;
-  const years = Math.floor(yearsOld(entry, now));
+  const years = Math.floor(yearsOld(resource.dateAsserted ? dated(string(resource.dateAsserted), now) : entry, now));
   const doubts = state !== 'current' ? [] : unique([
     ...related.map((other) => conflictWords(entry, other)), years > 0 && words('chart.stillTaken', { count: years }),
   ]);
@@ -133,7 +143,7 @@ function medicineLine(same, related, find, now) {
     mark: state === 'forbidden' ? 'danger' : doubts.length || !entry.name ? 'check' : '',
     // Without this word, the day of the order reads as the day of the stop.
     date: isStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
-    notes: [!facts.isPlain && facts.state, isReported(resource) && words('chart.reported'), facts.reason, ...said, ...doubts, prescriber],
+    notes: [entry.contents, !facts.isPlain && facts.state, isReported(resource) && words('chart.reported'), facts.reason, ...said, ...doubts, prescriber],
     stressed: [state !== 'given' && facts.state, ...isStop ? said : [], ...doubts],
     folded: [prescriber],
   });

@@ -6,8 +6,13 @@ import { alike, byWhom, hasCode, line, list, named, Section, string, TAG, unique
 
 const OPENING_MAX = 90;
 // LOINC's codes for the sections of a document.
-const SECTION_CODES = { allergies: ['48765-2'], medicines: ['10160-0', '10183-2', '75311-1', '29549-3', '42346-7'], problems: ['11450-4', '11535-2', '29548-5', '46241-6'] };
+const SECTION_CODES = {
+  allergies: ['48765-2', '10155-0', '11382-9'],
+  medicines: ['10160-0', '10183-2', '75311-1', '29549-3', '42346-7', '19009-0', '57828-6'],
+  problems: ['11450-4', '11535-2', '29548-5', '46241-6', '29308-4', '57852-6', '78375-3'],
+};
 const sectionsOf = (holder, depth = 0) => (depth > 8 ? [] : list(holder.section).filter(Boolean).flatMap((each) => [each, ...sectionsOf(each, depth + 1)]));
+const sectionText = (section) => [string(section.title), plainText(string(section.text?.div))].filter(Boolean).join('\n');
 
 /** The first words that say something: no heading, no date. */
 function opening(text) {
@@ -19,7 +24,7 @@ function opening(text) {
 function written(entry) {
   const { resource = {} } = entry;
   const files = [...list(resource.presentedForm), ...list(resource.content).map((each) => each?.attachment)].filter(Boolean);
-  const sections = sectionsOf(resource).map((each) => [string(each?.title), plainText(string(each?.text?.div))].filter(Boolean).join('\n'));
+  const sections = sectionsOf(resource).map(sectionText);
   const text = entry.text || files.map(({ contentType, data }) => textOf(string(data), string(contentType))).find(Boolean)
     || sections.join('\n\n').trim() || string(resource.summary);
   const title = named(resource.type) || named(resource.code) || [resource.title, resource.description, files[0]?.title].map(string).find(Boolean);
@@ -29,7 +34,8 @@ function written(entry) {
 /** Lines with the text that documents have about the subject of the section `id`, as `passage`. Nothing in that text is interpreted. */
 export function passages(id, compositions) {
   const found = compositions.flatMap((entry) => sectionsOf(entry.resource).filter(({ code }) => hasCode(code, ...SECTION_CODES[id] ?? [])).map((section) => ({
-    ...entry, title: unique([string(section.title), string(entry.resource.title)]).join(', ') || words('chart.note'), passage: plainText(string(section.text?.div)),
+    ...entry, title: unique([string(section.title), string(entry.resource.title)]).join(', ') || words('chart.note'),
+    passage: [plainText(string(section.text?.div)), ...sectionsOf(section).map(sectionText)].filter(Boolean).join('\n'),
   })));
   return alike(found, ({ title, passage, hospital }) => [title, passage, hospital]).sort(([a], [b]) => newestFirst(a, b) || a.record.localeCompare(b.record))
     .map((same) => line(same, { title: same[0].title, passage: same[0].passage, mark: 'check', notes: [words('chart.passage')] }));

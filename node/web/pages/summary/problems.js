@@ -1,15 +1,17 @@
 // Current problems, each under the name that its hospital wrote. Disorders come before findings and circumstances.
 import { words } from '../../words/words.js';
+import { namesAllergy } from './allergies.js';
 import { dated, isBefore, yearsOld } from './dates.js';
 import { denialLines, isDenial } from './denials.js';
 import {
-  aboutOther, alike, codes, codings, day, dayAndHospital, dayWords, hasCode, isRefuted, line, named, notesOf, rawName, relating, Section, specificCodes, string, TAG, unique,
+  aboutOther, alike, codes, codings, day, dayAndHospital, dayWords, hasCode, isRefuted, line, named, notesOf, qualifiersOf, rawName, relating, Section, specificCodes,
+  string, TAG, unique,
 } from './entries.js';
 
 // These two come first, because they change what is done in the next minute.
-const NO_RESUSCITATION = /^(304253006|Z66)/;
-const PREGNANCY = /^(77386006|72892002|47200007|Z3[34])/;
-const PREGNANCY_YEARS = 0.85;
+export const NO_RESUSCITATION = /^(304253006|Z66)/;
+export const PREGNANCY = /^(77386006|72892002|47200007|LA15173-0|Z3[34A]|O09)/;
+export const PREGNANCY_YEARS = 0.85;
 
 /** Whether ICD-10's chapter or SNOMED CT's tag says that a concept is no disorder. */
 function isFinding(concept) {
@@ -18,12 +20,13 @@ function isFinding(concept) {
   return icd ? /^[RV-Z]/.test(icd) : Boolean(tag) && tag !== 'disorder';
 }
 
-const started = ({ resource }) => day(resource.onsetDateTime ?? resource.onsetPeriod?.start ?? resource.recordedDate);
+const started = ({ resource }) => day(resource.onsetDateTime ?? resource.onsetPeriod?.start);
 const abated = ({ resource }) => day(resource.abatementDateTime ?? resource.abatementPeriod?.end);
 
-/** How a condition has ended; undefined if it goes on. Without a clinical status, any abatement ends it. */
-export function endOf({ resource }) {
+/** How a condition has ended; undefined if it goes on. Without a clinical status, a past abatement ends it. */
+export function endOf({ resource, now }) {
   if (codes(resource.clinicalStatus).length) return ['remission', 'resolved', 'inactive'].find((code) => hasCode(resource.clinicalStatus, code));
+  if (dated(abated({ resource }), now).isFuture) return undefined;
   return Object.keys(resource).some((key) => key.startsWith('abatement') && resource[key]) ? 'resolved' : undefined;
 }
 
@@ -31,7 +34,7 @@ const isOver = (entry) => ['resolved', 'inactive'].includes(endOf(entry));
 const isSuspected = ({ resource }) => hasCode(resource.verificationStatus, 'unconfirmed', 'provisional', 'differential');
 const remarksOf = (entry) => unique([
   endOf(entry) && words('chart.remission'), isSuspected(entry) && words('chart.suspected'), named(entry.resource.severity),
-  ...[entry.resource.bodySite].flat().map(named), ...notesOf(entry.resource),
+  ...qualifiersOf(entry.resource.code), ...[entry.resource.bodySite].flat().map(named), ...notesOf(entry.resource),
 ]);
 
 export function problems(entries, now) {
@@ -57,7 +60,7 @@ function conflictWords(entry, other) {
 
 function problemLine(same, related, now) {
   const [newest] = same;
-  const since = same.map(started).filter(Boolean).sort()[0];
+  const [since, recorded] = [started, ({ resource }) => day(resource.recordedDate)].map((dayOf) => same.map(dayOf).filter(Boolean).sort()[0]);
   const contradiction = same.find((entry) => !endOf(entry) && abated(entry) && abated(entry) <= day(now));
   const [isPregnancy, isOrder] = [PREGNANCY, NO_RESUSCITATION].map((pattern) => same.some(({ resource }) => codes(resource.code).some((code) => pattern.test(code))));
   const isStale = isPregnancy && same.every((entry) => yearsOld(entry, now) > PREGNANCY_YEARS);
@@ -68,9 +71,11 @@ function problemLine(same, related, now) {
   return line(same, {
     rank: isOrder ? -1 : isPregnancy && !isStale ? 0 : (same.every(({ resource }) => isFinding(resource.code)) ? 2 : 1) + (endOf(newest) || isStale ? 2 : 0),
     title: newest.title,
-    value: since ? words('chart.since', { day: dayWords(since) }) : words('chart.undated'),
-    stressed: [words('chart.suspected'), ...doubts],
-    isWarning: isOrder || (isPregnancy && !isStale),
+    // The day of an entry is not the day on which an illness began.
+    value: since || recorded ? words(since ? 'chart.since' : 'chart.recorded', { day: dayWords(since || recorded) }) : words('chart.undated'),
+    stressed: [words('chart.suspected'), ...qualifiersOf(newest.resource.code), ...doubts],
+    isWarning: isOrder || (isPregnancy && !isStale) || namesAllergy(newest.resource.code),
+    isAllergy: namesAllergy(newest.resource.code),
     mark: isOrder ? 'danger' : doubts.length ? 'check' : '',
     notes: [...remarksOf(newest), ...doubts],
   });

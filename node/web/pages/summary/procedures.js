@@ -1,6 +1,6 @@
 // Implants, operations and vaccinations.
 import { words } from '../../words/words.js';
-import { alike, line, list, named, notesOf, Section, statusWords, string } from './entries.js';
+import { alike, line, list, named, notesOf, qualifiersOf, Section, statusWords, string } from './entries.js';
 
 // These words only decide the order of the lines, and their signs on the timeline.
 const SURGERY = /e[ck]tom|plast[yi]|otom|ostom|surg|implant|replacement|bypass|transplant|graft|ca?esarean|stent|pacemaker|amputat|excision|repair|insertion|[ck]atheter|dialys|chemotherap|radiotherap|transfusion|operation|prothese|resektion|schrittmacher/i;
@@ -13,12 +13,14 @@ const hasStatus = (...statuses) => ({ resource }) => statuses.includes(resource.
 // A count from a part of the records would be too low.
 const counted = (key, same) => same.length > 1 && !same.some(({ isPartial }) => isPartial) && words(key, { count: same.length });
 const remarksOf = ({ resource }) => [resource.status === 'stopped' ? words('chart.brokenOff') : !['completed', 'active'].includes(resource.status) && statusWords(resource.status),
-  ...list(resource.bodySite).map(named), ...notesOf(resource)];
+  ...qualifiersOf(resource.code), ...list(resource.bodySite).map(named), ...notesOf(resource)];
 
-export function procedures(entries, devices) {
+export function procedures(entries, devices, find) {
   const section = new Section('procedures');
   const udi = ({ resource }) => string(list(resource.udiCarrier)[0]?.carrierHRF) || string(list(resource.udiCarrier)[0]?.deviceIdentifier);
-  const deviceName = ({ resource }) => named(resource.type) || string(list(resource.deviceName)[0]?.name) || string(resource.modelNumber);
+  const ownName = (device) => named(device?.type) || string(list(device?.deviceName)[0]?.name) || string(device?.modelNumber);
+  // A statement of use only refers to its device.
+  const deviceName = (entry) => ownName(find(entry, entry.resource.device) ?? entry.resource) || string(entry.resource.device?.display);
   const inUse = section.without('chart.left.unused', section.valid(devices), hasStatus('inactive'), deviceName);
   for (const same of alike(inUse, (each) => [deviceName(each), udi(each) || each.record, remarksOf(each)])) {
     const name = deviceName(same[0]);
@@ -36,9 +38,12 @@ export function procedures(entries, devices) {
 export function immunisations(entries) {
   const section = new Section('immunisations');
   const nameOf = ({ resource }) => named(resource.vaccineCode) || words('chart.unnamedVaccine');
-  const given = section.without('chart.left.notGiven', section.valid(entries), hasStatus('not-done'), nameOf);
-  for (const same of alike(given, (each) => [nameOf(each), each.hospital, remarksOf(each)])) {
-    section.lines.push(line(same, { title: nameOf(same[0]), notes: [counted('chart.doses', same), ...remarksOf(same[0])] }));
+  const given = section.without('chart.left.notGiven', section.valid(entries), hasStatus('not-done'), (each) => [nameOf(each), ...notesOf(each.resource)].join(', '));
+  const reactionsOf = ({ resource }) => list(resource.reaction).map((each) =>
+    words('chart.reaction', { sign: string(each?.detail?.display) || named(each?.manifestation?.concept) || words('chart.noText') }));
+  for (const same of alike(given, (each) => [nameOf(each), each.hospital, remarksOf(each), reactionsOf(each)])) {
+    const stressed = reactionsOf(same[0]);
+    section.lines.push(line(same, { title: nameOf(same[0]), mark: stressed.length ? 'check' : '', stressed, notes: [counted('chart.doses', same), ...stressed, ...remarksOf(same[0])] }));
   }
   return section.done();
 }

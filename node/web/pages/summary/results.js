@@ -1,10 +1,11 @@
 // Results: a line for each one that no newer result of its test replaces. Critical ones come first, and then the newest.
 import { words } from '../../words/words.js';
-import { dated, isBefore, newestFirst } from './dates.js';
+import { dated, isBefore, newestFirst, yearsOld } from './dates.js';
 import {
-  alike, codes, day, dayWords, grouped, line, list, momentOf, named, notesOf, Section, specificCodes, statusWords, string, unique,
+  alike, codes, day, dayWords, grouped, isWithdrawn, line, list, momentOf, named, notesOf, Section, specificCodes, statusWords, string, unique,
 } from './entries.js';
 import { unknownModifiers } from './modifiers.js';
+import { PREGNANCY, PREGNANCY_YEARS } from './problems.js';
 import { seriesOf } from './series.js';
 import { specimenOf, testName } from './specimens.js';
 import { momentWords } from './timing.js';
@@ -116,14 +117,15 @@ function resultLine(same, ofTest) {
   const doubts = unique([outside, isUncompared && words('chart.notCompared'), !flag && isUnjudgedFinding(item) && words('chart.notJudged'), isOtherGroup && words('chart.otherGroup')]);
   const remarks = remarksOf(item);
   const mark = isCritical ? 'danger' : flag ? 'abnormal' : doubts.length ? 'check' : '';
-  const isQuiet = !mark && !remarks.length && !isLasting(item) && !item.isFuture && !item.unknown.length;
+  const isPregnancy = !newer && codes(item.resource.valueCodeableConcept).some((code) => PREGNANCY.test(code)) && !(yearsOld(item, item.now) > PREGNANCY_YEARS);
+  const isQuiet = !mark && !isPregnancy && !remarks.length && !isLasting(item) && !item.isFuture && !item.unknown.length;
   const group = isQuiet && isJudged ? 'usual' : isQuiet && item.isHistory ? 'history' : '';
   return line([...same, ...earlier].flatMap((each) => each.parts ?? [each]), {
     title, value: amountOf(item), flag, range, mark, group, hospitals: [item.hospital], moment: item.when,
     rank: RANKS[group || (isCritical && !newer ? 'critical' : mark && Number.isNaN(item.at) ? 'undated' : 'other')],
     notes: [...doubts, origin, ...remarks, !isLasting(item) && trendOf(item, earlier[0]), newer && words('chart.newer', { value: amountOf(newer), day: sourceWords(item, newer) })],
     stressed: [...doubts, ...remarks],
-    codes: item.codes, test: item.test, isBloodGroup: isLasting(item), series: seriesOf([item, ...earlier]), history: () => seriesOf(ofTest),
+    isWarning: isPregnancy, codes: item.codes, test: item.test, isBloodGroup: isLasting(item), series: seriesOf([item, ...earlier]), history: () => seriesOf(ofTest),
   });
 }
 
@@ -141,7 +143,7 @@ function toldApart(lines) {
   });
 }
 
-/** The results that a laboratory has put into its report. */
+/** The results that a laboratory has put into its report, or into the result of a panel. */
 export const containedResults = (entry) => list(entry.resource.contained).filter((each) => each?.resourceType === 'Observation').map((observation) => {
   const modifiers = unique([...unknownModifiers({ ...entry.resource, contained: null }), ...unknownModifiers(observation)]);
   const resource = { contained: list(entry.resource.contained).filter((each) => each?.resourceType === 'Specimen'), ...observation };
@@ -154,7 +156,8 @@ const inOrder = (a, b) => (day(a.when) === day(b.when) ? 0 : newestFirst(a, b)) 
 export function results(observations, reports, find) {
   const section = new Section('results');
   const nameOf = ({ resource }) => testName(resource.code);
-  const standing = section.without('chart.left.cancelled', section.valid([...observations, ...reports.flatMap(containedResults)]), ({ resource }) => resource.status === 'cancelled', nameOf);
+  const inner = [...observations.filter((entry) => !isWithdrawn(entry)), ...reports].flatMap(containedResults);
+  const standing = section.without('chart.left.cancelled', section.valid([...observations, ...inner]), ({ resource }) => resource.status === 'cancelled', nameOf);
   const isIndex = ({ resource }) => resource.hasMember && !resource.component && !measured(resource) && !resource.interpretation && !notesOf(resource).length;
   const items = withPressures(section.without('chart.left.index', standing, isIndex, nameOf).flatMap((entry) => itemsOf(entry, find)))
     .sort((a, b) => newestFirst(a, b) || a.record.localeCompare(b.record));
@@ -163,8 +166,9 @@ export function results(observations, reports, find) {
   for (const entry of reports) {
     const { conclusion, conclusionCode, presentedForm, status, result, contained } = entry.resource;
     const isEmpty = status !== 'cancelled' && ![presentedForm, result, contained].some((each) => list(each).length);
-    const value = string(conclusion) || list(conclusionCode).map(named).join(', ') || (isEmpty && words('chart.noValue'));
-    const about = saysCritical(value) ? { rank: RANKS.critical, mark: 'danger' } : { rank: RANKS.other };
+    const findings = unique([string(conclusion), ...list(conclusionCode).map(named)]);
+    const value = findings.join('; ') || (isEmpty && words('chart.noValue'));
+    const about = findings.some(saysCritical) ? { rank: RANKS.critical, mark: 'danger' } : { rank: RANKS.other };
     if (value) section.lines.push(line([entry], { ...about, moment: entry.when, title: nameOf(entry) || words('chart.report'), value, isProse: true, notes: [statusNote(entry.resource)] }));
     else if (!list(presentedForm).length) section.leave(status === 'cancelled' ? 'chart.left.cancelled' : 'chart.left.index', entry, nameOf(entry));
   }

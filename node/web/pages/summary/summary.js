@@ -10,9 +10,10 @@
 //
 // tests/node/web/chart_laws searches for charts that break these rules.
 import { words } from '../../words/words.js';
+import { alerts } from './alerts.js';
 import { allergies } from './allergies.js';
 import { entriesOf } from './contents.js';
-import { alike, dayWords, finder, grouped, isWithdrawn, line, list, named, Section, string, unique } from './entries.js';
+import { dayWords, finder, grouped, isWithdrawn, list, Section, string, unique } from './entries.js';
 import { currentStays } from './events.js';
 import { medicines, MEDICINES } from './medicines.js';
 import { notes, passages } from './notes.js';
@@ -40,10 +41,10 @@ export function summarise(records, now) {
   const find = finder(all);
   const reports = of('DiagnosticReport');
   const sections = [
-    alerts(of('Flag')), allergies(of('AllergyIntolerance')),
+    alerts(all), allergies(of('AllergyIntolerance')),
     medicines(of(...MEDICINES), find, now),
     problems(of('Condition'), now), results(of('Observation'), reports.filter((entry) => !isWithdrawn(entry)), find),
-    procedures(of('Procedure'), of('Device')), immunisations(of('Immunization')),
+    procedures(of('Procedure'), of('Device', 'DeviceUseStatement'), find), immunisations(of('Immunization')),
     notes([...of('DocumentReference', 'Composition', 'ClinicalImpression'), ...of('').filter(({ text }) => text),
       ...reports.filter((entry) => isWithdrawn(entry) || list(entry.resource.presentedForm).length)], find),
   ];
@@ -62,12 +63,4 @@ export function summarise(records, now) {
     sections: [...sections, others.done()].map((each) => ({ ...each, isUnknown: REQUIRED.includes(each.id) && !each.lines.length }))
       .filter(({ lines, leftOut, isUnknown }) => lines.length || leftOut.length || isUnknown),
   };
-}
-
-function alerts(flags) {
-  const section = new Section('alerts');
-  const active = section.without('chart.left.over', section.valid(flags), ({ resource }) => resource.status === 'inactive', ({ resource }) => named(resource.code));
-  section.lines.push(...alike(active, ({ resource, record }) => named(resource.code) || record)
-    .map((same) => line(same, { title: named(same[0].resource.code) || words('chart.note'), mark: 'danger' })));
-  return section.done();
 }

@@ -23,7 +23,7 @@ export const FAULTS = {
   'no allergy is denied beside a gap or an allergy': ['chart/contents.js', 'reasons.length > 0 || unread > 0', 'unread > 0', 0],
   'a denial names its hospital and day': ['summary/denials.js', 'dayWords(same[0].when)', "''", 24],
   'the banner names the hospital whose allergies are missing': ['chart/banner.js', 'gapsOf(contents, allergies)', 'omitted', 0],
-  'a record hides no other, unless it replaces that one': ['summary/medicines.js', '[name || record, dosage, state, facts, said, hospital, isReported(resource)]', 'hospital', 20],
+  'a record hides no other, unless it replaces that one': ['summary/medicines.js', '[name || record, contents, dosage, state, facts, said, hospital, isReported(resource)]', 'hospital', 20],
   'the order of arrival does not matter': ['summary/entries.js', ' || textOf(a).localeCompare(textOf(b))', '', 40],
 };
 

@@ -18,6 +18,7 @@ function conceptOf({ kind, name, code, form }) {
   // UK Core has a code for each kind of entry that could not be coded.
   const degraded = { allergy: '196461000000101', medicine: '196421000000109' }[kind] ?? '196411000000103';
   if (GENERAL.includes(code)) return { coding: [form === 'ukCore' ? { system: SNOMED, code: degraded, display: 'Transfer-degraded record entry' } : { system, code }], text: name };
+  if (form === 'ips' && kind === 'allergy') return { coding: [{ system: SNOMED, code: '419199007', display: 'Allergy to substance' }, { system, code, display: name }] };
   if (form === 'drChrono' || form === 'ips') return { coding: [{ system, code, display: name }] };
   // Epic gives many things one more code, which says only of which group they are.
   const group = form === 'epic' ? [{ system: 'urn:oid:2.999.5', code: 'group' }] : [];
@@ -40,6 +41,8 @@ function allergyOf(fact, when) {
 function medicineOf(fact, when) {
   const { state, form, number, name } = fact;
   const medication = form === 'epic' ? { medicationReference: { reference: 'Medication/elsewhere', display: name } }
+    // ISiK names a preparation by a bare PZN and its ingredient.
+    : form === 'xml' ? { contained: [{ Medication: { id: 'm', code: coded(`0${number}`), ingredient: [{ itemCodeableConcept: { text: name } }] } }], medicationReference: { reference: '#m' } }
     : ['ukCore', 'eClinicalWorks'].includes(form) ? { contained: [{ resourceType: 'Medication', id: 'm', code: conceptOf(fact) }], medicationReference: { reference: '#m' } }
     : { medicationCodeableConcept: conceptOf(fact) };
   const dosage = [form === 'ips' ? { doseAndRate: [{ doseQuantity: { value: number, unit: 'mg' } }] } : { text: `${number} mg a day` }];
@@ -67,13 +70,16 @@ function resultOf(fact, when) {
   }[state];
   const value = { eClinicalWorks: { valueString: `${number}` }, drChrono: { dataAbsentReason: coded('as-text', `${number} mmol/L`) } }[form] ?? { valueQuantity: { value: number, unit: 'mmol/L' } };
   const source = !specimen ? {} : form === 'ips' ? { contained: [{ resourceType: 'Specimen', id: 's', type: { text: specimen } }], specimen: { reference: '#s' } } : { specimen: { display: specimen } };
-  return { resourceType: 'Observation', status: state === 'error' ? 'entered-in-error' : 'final', code: conceptOf(fact), effectiveDateTime: when, ...value, ...judgement, ...source };
+  const own = { resourceType: 'Observation', status: state === 'error' ? 'entered-in-error' : 'final', code: conceptOf(fact), effectiveDateTime: when, ...value, ...judgement, ...source };
+  if (form !== 'ukCore') return own;
+  return { resourceType: 'Observation', status: own.status, code: { text: 'Panel' }, contained: [{ ...own, id: 'r' }], hasMember: [{ reference: '#r' }] };
 }
 
 function cdaOf({ kind, name, number }, when = '') {
   const [code, more] = { allergy: ['48765-2', `Sign ${number}`], medicine: ['10160-0', `${number} mg a day`], problem: ['11450-4', 'active'] }[kind];
+  const text = `<text><table><tbody><tr><td>${name}</td><td>${more}</td></tr></tbody></table></text>`;
   return `<ClinicalDocument xmlns="urn:hl7-org:v3"><title>Letter</title><effectiveTime value="${when.slice(0, 10).replaceAll('-', '')}"/><component><structuredBody><component><section>
-    <code code="${code}"/><text><table><tbody><tr><td>${name}</td><td>${more}</td></tr></tbody></table></text></section></component></structuredBody></component></ClinicalDocument>`;
+    <code code="${code}"/>${number % 2 ? text : `<component><section><title>Part</title>${text}</section></component>`}</section></component></structuredBody></component></ClinicalDocument>`;
 }
 
 function xmlOf(name, value) {

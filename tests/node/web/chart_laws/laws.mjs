@@ -57,7 +57,7 @@ export const LAWS = {
   'what was entered in error is not shown': each(({ state, kind }) => state === 'error' && kind !== 'problem', (fact, _, { text }) => !has(text, fact.number)),
 
   'no allergy is denied beside a gap or an allergy': ({ facts, sight, hasGap }) => (facts.some(({ kind }) => kind === 'denial')
-    && (hasGap || facts.some(({ kind, state, form }) => kind === 'allergy' && form !== 'cda' && ['active', 'severe'].includes(state))) ? [!/No known|NKDA/.test(sight.text)] : []),
+    && (hasGap || facts.some(({ kind, state }) => kind === 'allergy' && ['active', 'severe'].includes(state))) ? [!/No known|NKDA/.test(sight.text)] : []),
 
   'a denial names its hospital and day': ({ sight }) => sight.entries.filter(({ name }) => /No known|NKDA/.test(name)).map(({ text }) => /(North|South), (\d+ \w+ \d{4}|date not stated)/.test(text)),
 

@@ -1,0 +1,44 @@
+// Alerts: flags, and what hospitals write in other resources to the same end, such as an order not to resuscitate.
+import { words } from '../../words/words.js';
+import { namesAllergy } from './allergies.js';
+import { alike, codes, hasCode, line, list, named, notesOf, Section, statusWords, string, unique } from './entries.js';
+import { NO_RESUSCITATION } from './problems.js';
+
+/** @typedef {import('./contents.js').Entry} Entry */
+/** @typedef {import('./elements.js').Fhir} Fhir */
+
+// HL7's and LOINC's kinds of advance directives.
+const DIRECTIVES = ['acd', 'dnr', 'polst', 'hcd', '75320-2', '42348-3', '84095-9'];
+// An order that is completed may only have been signed, and still hold.
+const OVER = ['inactive', 'revoked', 'cancelled', 'rejected'];
+/** @type {(...concepts: unknown[]) => string} */
+const namesOf = (...concepts) => unique(concepts.flatMap(list).map(named)).join(', ');
+/** @type {(key: string, name: string) => string} */
+const labelled = (key, name) => [words(key), name].filter(Boolean).join(': ');
+
+/** @type {Map<string, (resource: Fhir) => string | false>} For each type: the title, or false if the resource is no alert. */
+const TITLES = new Map(Object.entries({
+  Flag: (/** @type {Fhir} */ { code }) => named(code) || words('chart.note'),
+  ServiceRequest: (/** @type {Fhir} */ { code, doNotPerform }) => (doNotPerform === true ? labelled('chart.notToDo', named(code))
+    : codes(code).some((/** @type {string} */ each) => NO_RESUSCITATION.test(each)) && named(code)),
+  Consent: (/** @type {Fhir} */ { scope, category, provision }) => (hasCode(scope, 'adr') || list(category).some((each) => hasCode(each, ...DIRECTIVES)))
+    && labelled('chart.directive', namesOf(category)) + (provision ? ` (${words('chart.seeRecord')})` : ''),
+  AdverseEvent: (/** @type {Fhir} */ { event, suspectEntity }) =>
+    labelled('chart.adverseEvent', unique([named(event), ...list(suspectEntity).map((each) => string(each?.instance?.display))]).join(', ')),
+}));
+
+/** @param {Entry[]} entries Of any type. */
+export function alerts(entries) {
+  const section = new Section('alerts');
+  const all = entries.map((entry) => ({ ...entry, title: TITLES.get(entry.type)?.(entry.resource) || '' })).filter(({ title }) => title);
+  /** @typedef {typeof all[0]} Alert */
+  const isOver = (/** @type {Alert} */ { resource }) => OVER.includes(resource.status);
+  const remarksOf = (/** @type {Alert} */ { resource }) => [resource.status !== 'active' && statusWords(resource.status), ...notesOf(resource)];
+  const active = section.without('chart.left.over', section.valid(all), isOver, (/** @type {Alert} */ { title }) => title);
+  for (const same of alike(active, (/** @type {Alert} */ each) => [each.title, named(each.resource.code) || each.record, remarksOf(each)])) {
+    const [{ title, type }] = same;
+    const mark = ['Flag', 'ServiceRequest'].includes(type) ? 'danger' : 'check';
+    section.lines.push(line(same, { title, mark, notes: remarksOf(same[0]), isAllergy: namesAllergy({ ...same[0].resource.code, text: title }) }));
+  }
+  return section.done();
+}
