@@ -299,7 +299,7 @@ def _ports(config: Config, *, is_running: bool) -> Iterator[Finding]:
         host, port = parse_multiaddr(address)
         if ":" in host and not _has_ipv6():
             continue
-        answers = _dials(host, port)
+        answers = dials(host, port)
         if answers == is_running:
             yield Finding("port", "good", f"{address} {'answers' if answers else 'is free'}")
         elif answers:
@@ -358,7 +358,7 @@ def _port_of(proxy: Proxy | None, member: str, addresses: Sequence[str]) -> Find
     found = f"nothing answers at {', '.join(addresses)}"
     for host, port in map(parse_multiaddr, addresses):
         try:
-            if _dials(host, port) if proxy is None else _tunnels(proxy, host, port):
+            if dials(host, port) if proxy is None else _tunnels(proxy, host, port):
                 return Finding(member, "good", "its port answers")
         except ProxyError as error:
             found = str(error)
@@ -471,8 +471,8 @@ def _has_ipv6() -> bool:
     return False
 
 
-def _dials(host: str, port: int) -> bool:
-    # A node that listens on all addresses answers on this machine too.
+def dials(host: str, port: int) -> bool:
+    """Tell whether a port answers. A server that listens on all addresses is tried on loopback."""
     host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)  # noqa: S104 - it is read, not bound
     try:
         with socket.create_connection((host, port), timeout=_DIAL_S):

@@ -74,7 +74,7 @@ def try_login(session: Session, secret_file: Path | None, token_file: TextIO | N
         token = "".join(token_file.read(_LINE_MAX).strip().removeprefix("Bearer ").split())
         report = checks.check_access_token(home, settings, token)
     else:
-        report = checks.check_pages_login(home, settings, read_client_secret(secret_file), _visit)
+        report = checks.check_pages_login(home, settings, read_client_secret(secret_file), visit)
     works = all(each.state != "bad" for each in report.checks)
     claims = facts((printable(name), _short(value)) for name, value in report.claims.items())
     rows = [each._replace(state=Verdict(each.state)) for each in report.checks]
@@ -83,7 +83,8 @@ def try_login(session: Session, secret_file: Path | None, token_file: TextIO | N
     return Answer(fields, f"{claims}\n\n{found}".lstrip(), exit_code=Exit.OK if works else Exit.UNHEALTHY)
 
 
-def _visit(address: str) -> str:
+def visit(address: str) -> str:
+    """Let the person log in at an address, and return the address at which their browser has ended."""
     click.echo(f"Open this address in a browser, and log in:\n\n{printable(address)}\n", err=True)
     click.echo("Then paste the address at which the browser ends, even if it shows an error:", err=True)
     return sys.stdin.readline(_LINE_MAX)

@@ -88,19 +88,24 @@ def source() -> None:
 @reading
 def key(session: Session) -> Answer:
     """Print the public keys that the EHR must know, as a JWK set. The first call creates the keys."""
-    from node.source.smart import create_keys, load_keys, public_keys
-
     home = home_of_node(session)
     load_config(home, os.environ)
+    keys, created = source_keys(home)
+    note = f"created {created}. Register these keys at the EHR, and set source.client_id" if created else ""
+    return Answer(keys, json.dumps(keys, indent=2), note)
+
+
+def source_keys(home: Home) -> tuple[dict[str, Any], str]:
+    """Return the node's public keys for the EHR, and the files that had to be created."""
+    from node.source.smart import create_keys, load_keys, public_keys
+
     path = home.source_key_file
     with as_owner(home.path):
         created = " and ".join(map(str, create_keys(path)))
     try:
-        keys = public_keys(load_keys(path))
+        return public_keys(load_keys(path)), created
     except ValueError as error:
         raise CareTraceError("source.key", f"{path.parent}: {error}", hint="remove it, and run this again") from None
-    note = f"created {created}. Register these keys at the EHR, and set source.client_id" if created else ""
-    return Answer(keys, json.dumps(keys, indent=2), note)
 
 
 @source.command("test", example="caretrace source test 4711 --home /var/lib/caretrace")
@@ -112,7 +117,11 @@ def check(session: Session, number: str) -> Answer:
     It uses the settings in a node's home. The node need not be running. Exits with 1 if a reader would miss something.
     """
     home = home_of_node(session)
-    config = load_config(home, os.environ)
+    return try_searches(home, load_config(home, os.environ), number)
+
+
+def try_searches(home: Home, config: Config, number: str) -> Answer:
+    """Try each search of the EHR for one patient."""
     ehr, system = _ehr(home, config), config.patient_number_system
     with _ehr_errors():
         person = find_by_numbers(ehr, [f"{system}|{number.strip().removeprefix(f'{system}|')}"])

@@ -2,6 +2,7 @@
 
 import re
 import ssl
+from collections.abc import Callable
 from pathlib import Path
 
 FILE_BYTES_MAX = 1 << 20
@@ -19,13 +20,7 @@ def read_certificates(path: Path) -> str:
     Raises:
         CertificateError: it cannot be read, or has another format.
     """
-    try:
-        with path.open("rb") as file:
-            data = file.read(FILE_BYTES_MAX + 1)
-    except OSError as error:
-        raise CertificateError(f"{path}: {error.strerror}") from None
-    if len(data) > FILE_BYTES_MAX:
-        raise CertificateError(f"{path} is larger than {FILE_BYTES_MAX} bytes")
+    data = _content(path)
     for convert in (_from_pem, _from_der, _from_pkcs7):
         try:
             text = convert(data)
@@ -34,6 +29,52 @@ def read_certificates(path: Path) -> str:
             continue
         return text
     raise CertificateError(f"{path} holds no certificate as PEM, DER or PKCS #7")
+
+
+def read_with_key(path: Path, key_file: Callable[[], Path], password: Callable[[], bytes]) -> bytes:
+    """Return a server's certificates and its open key as PEM. The file may also be PKCS #12 (``.pfx``).
+
+    ``key_file`` and ``password`` are called only if they are needed.
+
+    Raises:
+        CertificateError: the files cannot be read, or the password is wrong.
+    """
+    # Imported late: commands load this module, and only one needs these.
+    from cryptography.hazmat.primitives import serialization
+    from cryptography.hazmat.primitives.serialization import pkcs12
+
+    data, pem = _content(path), serialization.Encoding.PEM
+    try:
+        if path.suffix.lower() in (".pfx", ".p12"):
+            try:
+                key, own, others = pkcs12.load_key_and_certificates(data, None)
+            except ValueError:
+                key, own, others = pkcs12.load_key_and_certificates(data, password())
+            if key is None or own is None:
+                raise CertificateError(f"{path} has no private key; export the certificate with its key")
+            ordered = [own]
+            while issuer := next((each for each in others if each.subject == ordered[-1].issuer), None):
+                others.remove(issuer)
+                ordered.append(issuer)
+            chain = b"".join(each.public_bytes(pem) for each in ordered)
+        else:
+            chain = read_certificates(path).encode()
+            data = _ascii(data if b"PRIVATE KEY" in _ascii(data) else _content(path := key_file()))
+            key = serialization.load_pem_private_key(data, password() if b"ENCRYPTED" in data else None)
+    except (ValueError, TypeError):
+        raise CertificateError(f"{path} has no key that can be read, or its password is wrong") from None
+    return chain + key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+
+
+def _content(path: Path) -> bytes:
+    try:
+        with path.open("rb") as file:
+            data = file.read(FILE_BYTES_MAX + 1)
+    except OSError as error:
+        raise CertificateError(f"{path}: {error.strerror}") from None
+    if len(data) > FILE_BYTES_MAX:
+        raise CertificateError(f"{path} is larger than {FILE_BYTES_MAX} bytes")
+    return data
 
 
 def _ascii(data: bytes) -> bytes:

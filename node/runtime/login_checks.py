@@ -5,11 +5,14 @@ It must not import ``parts`` or ``node.api``: they load the rest of a node.
 
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
+from math import ceil
 from typing import Any, Literal, NamedTuple
 from urllib.parse import parse_qsl, urlsplit
 
 import trio
+from msgspec.structs import replace
 
 from node.config import Config, ConfigError, GatewaySettings, Home
 from node.logins.messages import grants
@@ -28,6 +31,7 @@ from node.logins.tokens import (
 )
 
 _PAGE = "see docs/operating/logins.md"
+_USUAL_ROLE_CLAIMS = ("roles", "groups", "role")
 _REASSIGNED = ("upn", "email", "preferred_username", "unique_name")
 """Claims whose value may change, or later belong to somebody else."""
 
@@ -46,6 +50,15 @@ class Report(NamedTuple):
 
     checks: list[Check]
     claims: dict[str, Any]
+    is_client_refused: bool = False
+
+
+class Sample(NamedTuple):
+    """The roles of a login. ``role_claim`` and ``token_minutes`` are empty unless the settings must change."""
+
+    roles: tuple[str, ...]
+    role_claim: str
+    token_minutes: int
 
 
 def check_gateway(home: Home, config: Config) -> Check:
@@ -71,10 +84,17 @@ def check_gateway(home: Home, config: Config) -> Check:
     return Check("gateway", "good", f"{settings.issuer} answers")
 
 
-def check_pages_login(home: Home, settings: GatewaySettings, secret: str, visit: Callable[[str], str]) -> Report:
+def check_pages_login(
+    home: Home,
+    settings: GatewaySettings,
+    secret: str,
+    visit: Callable[[str], str],
+    complete: Callable[[Sample], GatewaySettings] | None = None,
+) -> Report:
     """Log in as the pages do, and check the result. Nobody is enrolled.
 
     ``visit`` lets a person log in at an address, and returns the address at which their browser has ended.
+    ``complete`` sees the login first, and returns the settings with which it is checked.
     """
     try:
         provider = provider_of(home, settings)
@@ -85,10 +105,17 @@ def check_pages_login(home: Home, settings: GatewaySettings, secret: str, visit:
     except ProviderError as error:
         return Report([Check("provider", "bad", str(error), "check gateway.issuer and gateway.ca")], {})
     except TokenError as error:
-        return Report([Check("login", "bad", str(error), _login_remedy(error, settings, secret))], {})
+        refusal = Check("login", "bad", str(error), _login_remedy(error, settings, secret))
+        return Report([refusal], {}, is_client_refused="invalid_client" in str(error))
     proof = client.proof(tokens)
+    if complete:
+        try:
+            settings = complete(_sample(proof, provider, settings))
+        except BaseException:
+            trio.run(client.revoke, tokens.refresh_token)
+            raise
     kind = "the ID token" if proof.is_id_token else "the access token, which is for the gateway"
-    checks, claims = _check_proof(proof, provider, settings, is_for_pages=True)
+    checks, claims, _ = _check_proof(proof, provider, settings, is_for_pages=True)
     if any(each.state == "bad" for each in checks):
         trio.run(client.revoke, tokens.refresh_token)
     else:
@@ -96,6 +123,24 @@ def check_pages_login(home: Home, settings: GatewaySettings, secret: str, visit:
     if settings.provider_logout:
         checks.append(_check_logout(client))
     return Report([Check("login", "good", f"the pages use {kind}"), *checks], claims)
+
+
+def _sample(proof: Proof, provider: Provider, settings: GatewaySettings) -> Sample:
+    """Find the claim with the roles. If the login cannot be read, the checks say why."""
+    minutes = 0
+    with suppress(ProviderError, TokenError):
+        for asks in (False, True):
+            userinfo = fetch_userinfo(provider, proof) if asks else b""
+            for claim in ("", *_USUAL_ROLE_CLAIMS):
+                rules = people_rules(replace(settings, role_claim=claim or settings.role_claim))
+                token = PersonToken(
+                    proof.token, rules_for(provider, rules), is_id_token=proof.is_id_token, userinfo=userinfo
+                )
+                lifetime_s = token.claims.exp - token.claims.iat if token.claims.exp and token.claims.iat else 0
+                minutes = ceil(lifetime_s / 60) if lifetime_s > rules.lifetime_s else 0
+                if token.roles():
+                    return Sample(token.roles(), claim, minutes)
+    return Sample((), "", minutes)
 
 
 def check_access_token(home: Home, settings: GatewaySettings, token: str) -> Report:

@@ -244,7 +244,7 @@ def test_members_behind_a_firewall_are_waited_for_together(folder: Path, monkeyp
             together.wait()
         return False
 
-    monkeypatch.setattr(cli.doctor, "_dials", dials)
+    monkeypatch.setattr(cli.doctor, "dials", dials)
 
     found = {each.subject: each.state for each in cli.doctor.examine(Home(folder / "north"), dict)}
 

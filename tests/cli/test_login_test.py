@@ -20,7 +20,7 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenIdProvider]:
     def visit(address: str) -> str:
         return httpx.get(f"{address}&login_hint=ito", trust_env=False).headers["location"] + "\n"
 
-    monkeypatch.setattr(cli.login, "_visit", visit)
+    monkeypatch.setattr(cli.login, "visit", visit)
     with OpenIdProvider() as running:
         yield running
 
@@ -101,7 +101,7 @@ def test_another_address_than_that_of_this_login_is_named(
     tmp_path: Path, provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch, pasted: str
 ) -> None:
     configure(tmp_path, provider)
-    monkeypatch.setattr(cli.login, "_visit", lambda _: pasted)
+    monkeypatch.setattr(cli.login, "visit", lambda _: pasted)
 
     assert f"{URL}/login/back" in tried(tmp_path, exit_code=8)["login"]["try_this"]
     assert "/token" not in provider.asked

@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.errors import CareTraceError
-from cli.members import replace_lists
+from cli.settings_file import with_settings
 from node.config import Home, load_config
 from tests.support.program import answer_of, caretrace
 
@@ -64,14 +64,14 @@ def test_a_setting_over_several_lines_is_replaced_whole() -> None:
     others = 'name = "north"\r\n', '[reach]\r\nadvertise = ["x"]\r\n'
     text = 'advertise = [\r\n  "/ip4/192.0.2.1/tcp/1", # old = true\r\n]\r\n'.join(others)
 
-    changed = replace_lists(text, {"advertise": ("/ip4/192.0.2.2/tcp/2",)})
+    changed = with_settings(text, {("advertise",): ("/ip4/192.0.2.2/tcp/2",)})
 
-    assert changed == 'advertise = ["/ip4/192.0.2.2/tcp/2"]\n' + "".join(others)
+    assert changed == 'advertise = ["/ip4/192.0.2.2/tcp/2"]\n'.join(others)
 
 
 def test_settings_that_cannot_be_changed_safely_are_left_to_the_operator() -> None:
     with pytest.raises(CareTraceError, match="cannot change advertise"):
-        replace_lists('name = "a"\n"adver\\u0074ise" = ["x"]\n', {"advertise": ("y",)})
+        with_settings('name = "a"\n"adver\\u0074ise" = ["x"]\n', {("advertise",): ("y",)})
 
 
 def test_an_environment_variable_that_would_win_is_named(tmp_path: Path) -> None:

@@ -9,9 +9,8 @@ import re
 import shlex
 import shutil
 import ssl
-import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -19,29 +18,29 @@ from typing import Any
 import httpx
 import pytest
 
+from caretrace.protocol.versions import RELEASED
 from tests.cluster.test_pages_in_a_browser import DESKTOP, SAID, check
 from tests.support.browser import Browser, browsing
 from tests.support.built_package import build_wheel, install
 from tests.support.ehr_events import TIME, dicom_message
 from tests.support.members import free_port
 from tests.support.mock_ehr import MockEhr, entry, mock_ehr, patient
+from tests.support.mock_systemd import install_systemd, stop_services
 from tests.support.patience import PATIENCE_S, until
+from tests.support.people_at_commands import Dialogue
 from tests.support.real_ehr import RealEhr, real_ehr
-from tests.support.real_programs import running
 from tests.support.real_provider import SECRET, log_in, real_provider
-from tests.support.real_servers import nginx, nginx_with, rsyslog_with
+from tests.support.real_servers import nginx, rsyslog_with
 from tests.support.source_tree import ROOT
 from tests.support.tls_front import make_certificate
-from tests.support.typed_pages import Reader, commands_of
+from tests.support.typed_pages import Reader
 from tests.support.vendor_ehrs import VENDORS, UsCore
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-STEPS = commands_of(ROOT / "docs" / "operating" / "go-live.md")
-EMERGENCY = "6. Try an emergency"
+STEPS = {part[0]: part for part in (ROOT / "docs" / "operating" / "go-live.md").read_text().split("\n## ")}
+"""The sections of the page, by their numbers."""
 FOUNDERS = ("north", "east", "south", "west")
-TYPED_BY = {"1": FOUNDERS, "2": ("north", "south"), "3": ("north",), "4": ("north", "south"), "5": ("north",)}
-ONE_HOSPITAL = "# one hospital"
 PASSPHRASE = "of an operator"
 VENDOR: type[UsCore] = VENDORS[os.environ.get("GO_LIVE_EHR", "epic")]
 LABORATORY = [
@@ -51,95 +50,62 @@ ACTIVE = {"coding": [{"system": "http://terminology.hl7.org/CodeSystem/allergyin
 
 
 class Machine:
-    """A hospital's server: a folder that stands for ``/``, ports of loopback, and processes in place of services."""
+    """A hospital's server: a folder that stands for ``/``, ports of loopback, and a mock of systemd."""
 
     def __init__(self, name: str, folder: Path, programs: Path) -> None:
         self.name, self.root, self._programs = name, folder / f"{name}-root", programs
-        self._folder, self._services = folder, dict[str, ExitStack]()
-        self._peers, self._https, self._gateway, self._atna = (free_port() for _ in range(4))
+        self._peers, self._https, self._atna = (free_port() for _ in range(3))
         # Browsers find each name below localhost on loopback. It is another site than the provider's.
         self.host = f"{name}.localhost"
         self.url = f"https://{self.host}:{self._https}"
         self.others: dict[str, str] = {}
         """The addresses of the provider and the EHR, and its settings, by those on the page."""
-        self._environment = {"PATH": f"{programs}:/usr/bin:/bin", "HOME": str(self.root)}
-        for each in ("etc/caretrace", "etc/pacs", "var/log/pacs", "run/caretrace-gateway"):
+        self._environment = {"PATH": f"{install_systemd(self.root)}:{programs}:/usr/bin:/bin", "HOME": str(self.root)}
+        for each in ("etc/pacs", "etc/rsyslog.d", "var/log/pacs"):
             (self.root / each).mkdir(parents=True)
 
+    def begin(self, command: str) -> Dialogue:
+        """Type a command that asks questions, with the ports of this test."""
+        _, *words = shlex.split(self.adapted(command))
+        ports = ["--port", self._peers]
+        if words[0] == "setup":
+            ports = ["--atna", f"127.0.0.1:{self._atna}"] if words[1:] else ["--listen", f"127.0.0.1:{self._https}"]
+        # The passphrase stands for the operator's answer when a command asks for the organisation's.
+        environment = self._environment | {"CARETRACE_PASSPHRASE": PASSPHRASE}
+        environment["CARETRACE_HOME"] = str(self.root / "var/lib/caretrace")
+        return Dialogue(
+            self.root, *words, *ports, environment=environment, program=(str(self._programs / "caretrace"),)
+        )
+
     def type_in(self, command: str) -> None:
-        line = self._adapted(command.removesuffix(ONE_HOSPITAL))
-        match line.split():
-            case ["export", setting]:
-                self._environment.update([setting.split("=")])
-            case ["chown", *_]:
-                pass  # One user runs everything.
-            case ["systemctl", *_, service]:
-                self._restart(service)
-            case ["caretrace", "login", "test", *_]:
-                self._try_a_login(line)
-            case ["cat", ">", file, *_]:
-                Path(file).parent.mkdir(parents=True, exist_ok=True)
-                Reader(self._folder, self._environment).type_in(line.replace(">", ">>", 1))
-            case _:
-                # The passphrase stands for the operator's answer when a command asks for it.
-                Reader(self._folder, self._environment | {"CARETRACE_PASSPHRASE": PASSPHRASE}).type_in(line)
+        line = self.adapted(command)
+        if line.startswith("export "):
+            self._environment.update([line.split()[1].split("=")])
+        else:
+            Reader(self.root, self._environment).type_in(line)
 
     def ask(self, command: str) -> dict[str, Any]:
-        reader = Reader(self._folder, self._environment)
+        reader = Reader(self.root, self._environment)
         reader.type_in(f"caretrace {command}")
         return json.loads(reader.answers[-1])
 
-    def stop(self) -> None:
-        for service in reversed(self._services.values()):
-            service.close()
-
-    def _adapted(self, text: str) -> str:
+    def adapted(self, text: str) -> str:
         own = {
-            "--name north": f"--name {self.name}",
-            "north-organisation": f"{self.name}-organisation",
             "North Hospital": f"{self.name.title()} Hospital",
-            "--host north.example": f"--host 127.0.0.1 --port {self._peers}",
             "https://fhir.north.example": self.url,
             "fhir.north.example": self.host,
-            "listen 443": f"listen 127.0.0.1:{self._https}",
-            ":8120": f":{self._gateway}",
             "10.0.0.5": "127.0.0.1",
             "6514": str(self._atna),
-            "/card.json": "-root/var/lib/caretrace/card.json",
         }
         text = re.sub(r'(?<=[ "=])/(?=etc/|var/|run/)', f"{self.root}/", text)
         places = own | self.others
-        return re.sub("|".join(map(re.escape, places)), lambda found: places[found[0]], text)
+        text = re.sub("|".join(map(re.escape, places)), lambda found: places[found[0]], text)
+        return {"north": self.name, "north.example": "127.0.0.1", "…": SECRET}.get(text, text)
 
-    def _restart(self, name: str) -> None:
-        service = self._services.setdefault(name, ExitStack())
-        service.close()
-        service.enter_context(self._service(name))
-
-    def _service(self, name: str) -> AbstractContextManager[object]:
-        etc = self.root / "etc"
-        if name == "nginx":
-            return nginx_with(self.root / name, self._https, f"include {etc}/nginx/conf.d/*.conf;")
-        if name == "rsyslog":
-            return rsyslog_with(self.root / name, f'include(file="{etc}/rsyslog.d/*.conf")')
-        unit = self._adapted((ROOT / "configs" / f"{name}.service").read_text())
-        unit += "".join(each.read_text() for each in etc.glob(f"systemd/system/{name}.service.d/*.conf"))
-        unit = unit.replace("\\\n", " ").replace("${CREDENTIALS_DIRECTORY}", str(etc / "caretrace"))
-        program, *words = shlex.split(re.findall("^ExecStart=(.*)", unit, re.MULTILINE)[-1])
-        command = ["env", "-i", *re.findall("^Environment=(CARETRACE.*)", unit, re.MULTILINE), self._programs / program]
-        port = self._peers if name == "caretrace" else self._gateway
-        return running([*command, *words], self.root / f"{name}.log", port=port)
-
-    def _try_a_login(self, line: str) -> None:
-        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        trust = ssl.create_default_context(cafile=self.root / "etc/caretrace/ca.pem")
-        with (
-            subprocess.Popen(shlex.split(line), env=self._environment, text=True, **pipes) as process,
-            httpx.Client(verify=trust, trust_env=False, timeout=PATIENCE_S) as pc,
-        ):
-            address = next(each.strip() for each in process.stderr if each.startswith("http"))
-            shown = process.communicate(log_in(pc, address, "anna") + "\n", PATIENCE_S)[0]
-        assert (process.returncode, "Anna Arzt" in shown) == (0, True), shown
+    def log_in(self, address: str) -> str:
+        trust = ssl.create_default_context(cafile=self.root / "ca.pem")
+        with httpx.Client(verify=trust, trust_env=False, timeout=PATIENCE_S) as pc:
+            return log_in(pc, address, "anna")
 
 
 class Pilot:
@@ -154,18 +120,36 @@ class Pilot:
         self.ehr: RealEhr = stack.enter_context(real_ehr(folder, free_port()))
         self.ehr_login: MockEhr = stack.enter_context(mock_ehr())
         others = {"https://login.north.example": self._provider(stack), "https://ehr.north.example": self._ehr(stack)}
-        others['preset = "epic"'] = "\n".join(f'{name} = "{value}"' for name, value in VENDOR.settings.items())
         for machine in self.machines.values():
             machine.others = others
             self._hand_files_to(machine)
-            stack.callback(machine.stop)
+            stack.callback(stop_services, machine.root)
+        self.stack = stack
 
-    def type_step(self, step: str, typed_by: tuple[str, ...]) -> None:
-        for command in STEPS[step]:
-            for name in typed_by[:1] if command.endswith(ONE_HOSPITAL) else typed_by:
-                self.machines[name].type_in(command)
-            if command.endswith("caretrace-jwks.json"):
-                self.ehr_login.keys = json.loads((self.folder / "caretrace-jwks.json").read_text())["keys"]
+    def reply(self, machine: Machine, typed: Dialogue, step: str, until_said: str = "(?!)") -> None:
+        """Answer a command's questions as the page does, until the command has ended or has said something."""
+        while question := typed.next_question(until_said):
+            if "paste the address" in question:
+                answer = machine.log_in(re.findall(r"^https://\S+", typed.said, re.MULTILINE)[-1])
+            elif question.startswith("FHIR address") and machine is not self.north:
+                answer = ""
+            elif question.startswith(("Its vendor", "Number of your practice")):
+                answer = VENDOR.settings.get("practice" if "practice" in question else "preset", "other")
+            else:
+                on_page = re.search(f"^{re.escape(question)}(.*)", STEPS[step], re.MULTILINE)
+                assert on_page, f"the page lacks the question {question!r}"
+                answer = machine.adapted(on_page[1])
+            if question.startswith("Its client id"):
+                self.ehr_login.keys = json.loads((machine.root / "caretrace-jwks.json").read_text())["keys"]
+            typed.answer(answer)
+
+    def type_step(self, step: str, machine: Machine) -> None:
+        for command in commands_on(step, "north"):
+            if command.startswith("caretrace setup"):
+                self.reply(machine, typed := machine.begin(command), step)
+                assert f"✓ {machine.name} runs" in typed.end()
+            else:
+                machine.type_in(command)
 
     def _certificate(self, host: str) -> Path:
         (self.folder / host).mkdir()
@@ -190,14 +174,15 @@ class Pilot:
         return login.origin
 
     def _hand_files_to(self, machine: Machine) -> None:
-        etc = machine.root / "etc"
-        for host, name in ((machine.host, "caretrace/gateway"), ("pacs.north.example", "pacs/pacs")):
+        for host, name in ((machine.host, "gateway"), ("pacs.north.example", "etc/pacs/pacs")):
             for kind in (".pem", ".key"):
-                shutil.copy(self._certificates[host].with_suffix(kind), etc / f"{name}{kind}")
-        for name in ("caretrace/ca.pem", "pacs/ca.pem"):
-            (etc / name).write_text("".join(each.read_text() for each in self._certificates.values()))
-        (etc / "caretrace/client-secret").write_text(f"{SECRET}\n")
-        (etc / "caretrace/passphrase").write_text(f"{PASSPHRASE}\n")
+                shutil.copy(self._certificates[host].with_suffix(kind), machine.root / f"{name}{kind}")
+        for name in ("ca.pem", "etc/pacs/ca.pem"):
+            (machine.root / name).write_text("".join(each.read_text() for each in self._certificates.values()))
+
+
+def commands_on(step: str, prompt: str) -> list[str]:
+    return re.findall(f"^{prompt}# (.*)", STEPS[step], re.MULTILINE)
 
 
 def admit_otto(ehr: RealEhr) -> None:
@@ -241,9 +226,33 @@ def log_in_at(pc: Browser, machine: Machine, user: str) -> None:
     pc.complaints()  # These are about the provider's forms.
 
 
-@pytest.mark.parametrize("step", [each for each in STEPS if each[0] in TYPED_BY])
-def test_each_step_works_as_the_page_says(pilot: Pilot, step: str) -> None:
-    pilot.type_step(step, TYPED_BY[step[0]])
+def test_four_hospitals_found_the_network_with_one_command_each(pilot: Pilot) -> None:
+    (found,), (join,) = commands_on("1", "north"), commands_on("1", "east")
+    host = pilot.north.begin(found)
+    pilot.reply(pilot.north, host, "1", "ct1-")
+    join = join.replace("ct1-…", host.hear(r"(ct1-\w+)\n"))
+    typed = {each: host if each is pilot.north else each.begin(join) for each in pilot.machines.values()}
+
+    for until_said in ("has come|Here so far", "Signed", "(?!)"):
+        for machine, each in typed.items():
+            pilot.reply(machine, each, "1", until_said)
+
+    assert len({each.hear("aloud: (.*)") for each in typed.values()}) == 1
+    for each in typed.values():
+        assert f"Protocol version {RELEASED} begins" in each.end()
+
+
+@pytest.mark.parametrize("name", ["north", "south"])
+def test_setup_connects_staff_and_ehr(pilot: Pilot, name: str) -> None:
+    pilot.type_step("2", pilot.machines[name])
+
+
+def test_setup_lets_a_system_send_audit_messages(pilot: Pilot) -> None:
+    north = pilot.north
+    pilot.type_step("3", north)
+    (settings,) = re.findall(r"^```text .*?\n(.*?)^```", STEPS["3"], re.MULTILINE | re.DOTALL)
+    (file := north.root / "etc/rsyslog.d/caretrace.conf").write_text(north.adapted(settings))
+    pilot.stack.enter_context(rsyslog_with(north.root / "rsyslog", f'include(file="{file}")'))
 
 
 def test_a_physician_of_south_sees_the_allergy_that_only_norths_ehr_had(
@@ -276,7 +285,7 @@ def test_a_physician_of_south_sees_the_allergy_that_only_norths_ehr_had(
     pc.press("[data-view=records]")
     pc.see("main", "Laboratory results (45)")
     check(pc)
-    pilot.type_step(EMERGENCY, ("north",))
+    pilot.type_step("4", pilot.north)
     until(lambda: pilot.north.ask("access cases --open")["cases"])
     (case,) = pilot.north.ask("access cases --open")["cases"]
     assert (case["actor_name"], case["hospital"]) == ("Anna Arzt", "South Hospital")

@@ -1,0 +1,81 @@
+"""The command line that runs a hospital's gateway, and the files that it names. ``caretrace setup`` keeps both.
+
+The gateway cannot read the node's home, so its settings are options: in a drop-in of its service, or else in a script.
+"""
+
+import shlex
+from pathlib import Path
+
+from caretrace.client.errors import CareTraceError
+from caretrace.keys.private_file import write_private
+from cli.service import GATEWAY, Service, installed
+from node.config import Home, parse_host_port
+
+BEHIND_PROXY = "127.0.0.1:8120"
+_DROP_IN = "setup.conf"
+"""Its name comes after override.conf, whose options ``setup`` has taken over."""
+_NOTE = "# Written by caretrace setup, which keeps options that you add to the command.\n"
+_FIRST_FREE_PORT = 1024
+
+
+class GatewayCommand:
+    """The options of ``caretrace gateway`` on this machine."""
+
+    def __init__(self, home: Home, node: Service | None, node_socket: Path) -> None:
+        """Read the current options. ``node`` is the service of the node, if it has one."""
+        self.service = installed(GATEWAY) if node else None
+        if node and not self.service:
+            hint = "install it as the comments in caretrace-gateway.service say"
+            raise CareTraceError("service.not_found", f"the service {GATEWAY} is not installed", hint=hint)
+        self.folder = node.passphrase_file.parent if node else home.path.with_name(f"{home.path.name}.gateway")
+        self.script = self.folder / "start.sh"
+        line = shlex.join(["--socket", str(node_socket), "--data", str(self.folder / "data")])
+        if self.service:
+            line = self.service.setting("ExecStart=")
+        elif self.script.exists():
+            line = self.script.read_text("utf-8").replace("\\\n", " ")
+        self._options: list[list[str]] = []
+        for word in shlex.split(line, comments=True):
+            if word.startswith("--"):
+                self._options.append(word.split("=", 1))
+            elif self._options:
+                self._options[-1].append(word)
+
+    def get(self, option: str) -> str:
+        """Return the value of an option; empty if it is not given."""
+        return next((each[-1] for each in self._options if each[0] == option), "")
+
+    def set(self, option: str, value: str | Path | None) -> None:
+        """Give an option one value, or remove it."""
+        self._options = [each for each in self._options if each[0] != option] + [[option, str(value)]] * bool(value)
+
+    def keep(self, name: str, content: bytes, *, is_secret: bool) -> Path:
+        """Store a file where the gateway can read it. The node can read it too, unless it is secret."""
+        self.folder.mkdir(exist_ok=True)
+        self.folder.chmod(0o755 if self.service else 0o700)
+        write_private(file := self.folder / name, content, replace=True)
+        if not is_secret:
+            file.chmod(0o644)
+        elif self.service:
+            self.service.share(file)
+        return file
+
+    def save(self) -> None:
+        """Write the command where it is started from."""
+        command = " \\\n    ".join(["caretrace gateway", *map(shlex.join, self._options)])
+        if self.service is None:
+            self.keep(self.script.name, f"{_NOTE}exec {command}\n".encode(), is_secret=True)
+            return
+        lines = ["[Service]", "ExecStart=", f"ExecStart={command}"]
+        if self.service.setting("IPAddressAllow=") in ("localhost", "any"):
+            lines += ["# It talks to the staff's PCs, the login provider and DNS. You may list their networks instead."]
+            lines += ["IPAddressAllow=any"]
+        else:
+            lines += [f"IPAddressAllow={self.service.setting('IPAddressAllow=')}"]
+        places = (parse_host_port(self.get(option)) for option in ("--listen", "--atna"))
+        if any(place and place[1] < _FIRST_FREE_PORT for place in places):
+            lines += ["CapabilityBoundingSet=CAP_NET_BIND_SERVICE", "AmbientCapabilities=CAP_NET_BIND_SERVICE"]
+        file = self.service.drop_in(_DROP_IN)
+        file.parent.mkdir(parents=True, exist_ok=True)
+        write_private(file, (_NOTE + "\n".join(lines) + "\n").encode(), replace=True)
+        file.chmod(0o644)

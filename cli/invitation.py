@@ -1,0 +1,70 @@
+"""An invitation: one line of text that says where a command waits, who it is, and the secret that it asks for."""
+
+import base64
+import secrets
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import Literal
+
+from caretrace.client.errors import usage_error
+from node.config import is_multiaddr, multiaddr, parse_multiaddr
+
+Purpose = Literal["founding", "admission"]
+_PREFIXES: dict[Purpose, str] = {"founding": "ct1-", "admission": "ct2-"}
+_KEY_BYTES, _SECRET_BYTES, _PORT_BYTES, _CHECK_BYTES = 32, 10, 2, 3
+
+
+@dataclass(frozen=True, slots=True)
+class Invitation:
+    """The address and node key of the side that waits. The secret only keeps strangers out."""
+
+    purpose: Purpose
+    address: str
+    node_key: bytes
+    secret: bytes = field(default_factory=lambda: secrets.token_bytes(_SECRET_BYTES), repr=False)
+
+    def text(self) -> str:
+        """Return the invitation as people send it."""
+        host, port = parse_multiaddr(self.address)
+        data = self.node_key + self.secret + port.to_bytes(_PORT_BYTES) + host.encode()
+        return _PREFIXES[self.purpose] + base64.b32encode(data + _check(self.purpose, data)).decode().lower().rstrip(
+            "="
+        )
+
+
+def is_invitation(text: str) -> bool:
+    """Tell whether a text is meant as an invitation."""
+    return _plain(text).startswith(tuple(_PREFIXES.values()))
+
+
+def read_invitation(text: str, purpose: Purpose) -> Invitation:
+    """Read an invitation, also in capitals, or broken into lines by a mail program.
+
+    Raises:
+        CareTraceError: it is mistyped, or has another purpose.
+    """
+    plain = _plain(text)
+    if is_invitation(text) and not plain.startswith(_PREFIXES[purpose]):
+        command = "members invite" if purpose == "founding" else "join"
+        raise usage_error("this invitation is for another command", f"caretrace {command} INVITATION")
+    digits = plain.removeprefix(_PREFIXES[purpose]).upper()
+    try:
+        whole = base64.b32decode(digits + "=" * (-len(digits) % 8))
+    except ValueError:
+        whole = b""
+    data, port_at = whole[:-_CHECK_BYTES], _KEY_BYTES + _SECRET_BYTES
+    host, port = data[port_at + _PORT_BYTES :].decode("ascii", "replace"), data[port_at : port_at + _PORT_BYTES]
+    address = multiaddr(host, int.from_bytes(port))
+    if whole[-_CHECK_BYTES:] != _check(purpose, data) or not is_multiaddr(address):
+        raise usage_error(
+            "the invitation is mistyped or cut off", "copy all of it; put it in quotes if it has line breaks"
+        )
+    return Invitation(purpose, address, data[:_KEY_BYTES], data[_KEY_BYTES:port_at])
+
+
+def _plain(text: str) -> str:
+    return "".join(text.split()).strip("\ufeff\"'<>.").lower()
+
+
+def _check(purpose: Purpose, data: bytes) -> bytes:
+    return sha256(purpose.encode() + data).digest()[:_CHECK_BYTES]

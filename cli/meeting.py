@@ -1,0 +1,199 @@
+"""The messages of a founding or an admission over the network, and how a command waits for them."""
+
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from importlib import import_module
+from typing import Annotated, Protocol, TypeVar
+
+import msgspec
+
+from caretrace.client.errors import CareTraceError, Exit
+from cli.home import Card
+from cli.questions import agrees, say
+from node.proxy import Proxy
+
+PATIENCE_S = 24 * 3600.0
+"""How long an invitation lasts, and how long a command waits for the people at another one."""
+_Digest = Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
+_Text = Annotated[str, msgspec.Meta(max_length=2000)]
+
+
+class _Message(msgspec.Struct, frozen=True, tag=True):
+    pass
+
+
+class Hello(_Message, frozen=True):
+    """A hospital's card, and its promise of a random number. With ``votes``, its organisation key is at hand."""
+
+    card: Card
+    promise: _Digest
+    votes: bool = False
+
+
+class News(_Message, frozen=True):
+    """Who has come so far, and how many founders there will be."""
+
+    present: tuple[_Text, ...]
+    count: int
+
+
+class Terms(_Message, frozen=True):
+    """What the words will confirm, and the promises of all sides."""
+
+    content: bytes
+    promises: dict[str, _Digest]
+
+
+class Numbers(_Message, frozen=True):
+    """Random numbers that were promised, by name."""
+
+    numbers: dict[str, _Digest]
+
+
+class Consent(_Message, frozen=True):
+    """The words were the same. A founder adds its signature of the genesis."""
+
+    signature: bytes = b""
+
+
+class Founded(_Message, frozen=True):
+    """The complete genesis file, and the founders who can vote at once."""
+
+    genesis: bytes
+    voters: tuple[str, ...]
+
+
+class Stored(_Message, frozen=True):
+    """A founder has stored the genesis file."""
+
+
+class Stop(_Message, frozen=True):
+    """The meeting ends without a result."""
+
+    reason: _Text
+
+
+Message = Hello | News | Terms | Numbers | Consent | Founded | Stored | Stop
+M = TypeVar("M", bound=Message)
+_DECODER = msgspec.msgpack.Decoder(Message)
+
+
+class Lines(Protocol):
+    """What ``node.network.founding_lines.Lines`` offers, which commands load only when they need it."""
+
+    def listen(self, addresses: Sequence[str]) -> None:
+        """Accept callers who know the secret."""
+
+    def call(self, address: str, node_key: bytes, proxy: Proxy | None) -> int:
+        """Open a line to the holder of a key."""
+
+    def send(self, line: int, message: bytes) -> None:
+        """Send a message."""
+
+    def hang_up(self, line: int) -> None:
+        """End a line."""
+
+    def receive(self, timeout_s: float) -> tuple[int, bytes | None]:
+        """Return a line and its next message, or None for its end."""
+
+    def leads_to(self, line: int, node_key: bytes) -> bool:
+        """Tell whether the other end holds a key."""
+
+
+class Meeting:
+    """One side of a meeting. ``names`` has the lines of those who take part."""
+
+    def __init__(self, lines: Lines) -> None:
+        """Begin without participants."""
+        self.lines = lines
+        self.names: dict[int, str] = {}
+        self.deadline = time.monotonic() + PATIENCE_S
+
+    def send(self, line: int, message: Message) -> None:
+        """Send a message on one line."""
+        self.lines.send(line, msgspec.msgpack.encode(message))
+
+    def tell_all(self, message: Message) -> None:
+        """Send a message to all participants."""
+        for line in self.names:
+            self.send(line, message)
+
+    def refuse(self, line: int, reason: str) -> None:
+        """Send a caller away."""
+        self.send(line, Stop(reason))
+        self.lines.hang_up(line)
+
+    def receive(self) -> tuple[int, Message | None]:
+        """Return a line and its next message; None if the line has ended, or the message is unreadable.
+
+        Raises:
+            CareTraceError: the time is over.
+        """
+        try:
+            line, data = self.lines.receive(self.deadline - time.monotonic())
+        except TimeoutError:
+            raise stopped("the time for the invitation is over") from None
+        try:
+            return line, None if data is None else _DECODER.decode(data)
+        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+            self.refuse(line, "a message could not be read; do all use the same release of CareTrace?")
+            return line, None
+
+    def collect(self, kind: type[M], on_news: Callable[[News], None] = lambda _: None) -> dict[str, M]:
+        """Return the next message of each participant.
+
+        Raises:
+            CareTraceError: one has left, has stopped the meeting, or has sent something else.
+        """
+        collected: dict[str, M] = {}
+        while len(collected) < len(self.names):
+            line, message = self.receive()
+            if line not in self.names:
+                if isinstance(message, Hello):
+                    say(f"{message.card.name} was sent away: all seats are taken.")
+                self.refuse(line, "all seats are taken; ask who is on the list")
+            elif isinstance(message, kind):
+                collected[self.names[line]] = message
+            elif isinstance(message, News):
+                on_news(message)
+            elif isinstance(message, Stop):
+                raise stopped(f"{self.names[line]} has stopped: {message.reason}")
+            else:
+                raise stopped(f"the connection to {self.names[line]} has ended")
+        return collected
+
+    def expect(self, kind: type[M], on_news: Callable[[News], None] = lambda _: None) -> M:
+        """Return the next message of the only other participant."""
+        (message,) = self.collect(kind, on_news).values()
+        return message
+
+
+@contextmanager
+def meeting_of(node_seed: bytes, secret: bytes) -> Iterator[Meeting]:
+    """Hold a meeting. If this side fails, the others learn why."""
+    # Imported late, by name: it loads libp2p, which takes a second that no other command should spend.
+    with import_module("node.network.founding_lines").Lines(node_seed, secret) as lines:
+        meeting = Meeting(lines)
+        try:
+            yield meeting
+        except CareTraceError as error:
+            meeting.tell_all(Stop(error.message[:1000]))
+            raise
+
+
+def compare_words(words: str, *, is_waived: bool) -> None:
+    """Let the people on the call compare the words.
+
+    Raises:
+        CareTraceError: they differ.
+    """
+    say(f"Read these words aloud:  {words}")
+    if not is_waived and not agrees("Does everybody on the call see the same words?", "yes or no in a terminal"):
+        hint = "if they differed, somebody may have interfered. Begin again with a new invitation"
+        raise CareTraceError("founding.not_confirmed", "the words were not confirmed", hint=hint)
+
+
+def stopped(reason: str) -> CareTraceError:
+    """Return the error that ends a meeting. The homes stay, so the same commands can be typed again."""
+    return CareTraceError("founding.stopped", reason, exit_code=Exit.REFUSED, hint="type the same command again")

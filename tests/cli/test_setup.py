@@ -1,0 +1,171 @@
+"""``caretrace setup`` tests each answer before it saves it, and changes nothing else."""
+
+import shlex
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, load_pem_private_key, pkcs12
+
+from caretrace.keys.server_certificate import ServerCertificate
+from cli import setup_parts
+from cli.service import home_and_service
+from cli.settings_file import with_settings
+from node.logins.openid_client import OpenIdClient
+from node.logins.tokens import TokenError
+from testnet.openid_provider import PAGES_CLIENT, OpenIdProvider
+from tests.support.mock_ehr import SYSTEM, entry, mock_ehr, patient
+from tests.support.mock_systemd import install_systemd
+from tests.support.program import Done, caretrace
+from tests.support.tls_front import make_certificate
+
+HOST = "fhir.north.example"
+SETTINGS = '# Ask Kim first.\nname = "north"\nlisten = ["/ip4/127.0.0.1/tcp/1"]\n'
+
+
+@pytest.fixture
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """A machine without systemd, with a home and a certificate."""
+    monkeypatch.setenv("PATH", "")
+    (tmp_path / "north/keys").mkdir(parents=True)
+    (tmp_path / "north/config.toml").write_text(SETTINGS)
+    make_certificate(tmp_path, HOST)
+    return tmp_path
+
+
+@pytest.fixture
+def provider(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenIdProvider]:
+    monkeypatch.setattr(
+        setup_parts, "visit", lambda url: httpx.get(f"{url}&login_hint=ito", trust_env=False).headers["location"]
+    )
+    assert setup(folder, f"address --url {HOST} --certificate none").returncode == 0
+    with OpenIdProvider() as running:
+        yield running
+
+
+def setup(folder: Path, options: str) -> Done:
+    return caretrace("setup", *shlex.split(options), "--home", "north", folder=folder)
+
+
+def saved(folder: Path) -> dict[str, Any]:
+    return tomllib.loads((folder / "north/config.toml").read_text())
+
+
+def test_a_pfx_becomes_the_gateways_certificate_and_comments_stay(folder: Path) -> None:
+    key = load_pem_private_key((folder / "front.key").read_bytes(), None)
+    certificate = x509.load_pem_x509_certificate((folder / "front.pem").read_bytes())
+    protected = pkcs12.serialize_key_and_certificates(None, key, certificate, None, BestAvailableEncryption(b"open"))
+    (folder / "gateway.PFX").write_bytes(protected)
+    typed = f"address --url https://{HOST.upper()}:443/ --certificate gateway.PFX --key-password-file password"
+
+    (folder / "password").write_text("shut\n")
+    assert "its password is wrong" in setup(folder, typed).stderr
+    (folder / "password").write_text("open\n")
+    done = setup(folder, typed)
+
+    assert (done.returncode, saved(folder)["gateway"]) == (0, {"url": f"https://{HOST}"}), done.stderr
+    assert (folder / "north/config.toml").read_text().startswith(SETTINGS)
+    assert "--listen 0.0.0.0:443" in (folder / "north.gateway/start.sh").read_text()
+    assert ServerCertificate(folder / "north.gateway/gateway-tls.pem").ends_s()
+
+
+def test_a_certificate_for_another_host_is_not_saved(folder: Path) -> None:
+    done = setup(folder, "address --url https://other.example --certificate front.pem --key front.key")
+
+    assert (done.returncode, "not valid for 'other.example'" in done.stderr) == (8, True)
+    assert (folder / "north/config.toml").read_text() == SETTINGS
+    assert not (folder / "north.gateway").exists()
+
+
+def test_a_script_is_told_which_option_answers_a_question(folder: Path) -> None:
+    done = setup(folder, "")
+
+    assert (done.returncode, "give --url" in done.stderr) == (2, True)
+
+
+def test_one_login_shows_the_roles_and_how_long_tokens_last(folder: Path, provider: OpenIdProvider) -> None:
+    provider.lifetime_s = 3600
+    typed = f"login --issuer {provider.issuer} --client-id {PAGES_CLIENT} --desk Empfang --physician"
+
+    wrong = setup(folder, f"{typed} Doctor")
+    assert (wrong.returncode, "only Arzt" in wrong.stderr, "issuer" in saved(folder)["gateway"]) == (2, True, False)
+    done = setup(folder, f"{typed} Arzt")
+
+    gateway = saved(folder)["gateway"]
+    assert done.returncode == 0, done.stderr
+    assert (gateway["roles"], gateway["offices"]) == ({"Arzt": "physician"}, {"Empfang": "desk"})
+    assert gateway["token_minutes"] == 60
+    assert (setup(folder, "login").returncode, saved(folder)["gateway"]) == (0, gateway)
+
+
+def test_a_secret_that_the_provider_accepts_only_in_the_body_is_sent_there(
+    folder: Path, provider: OpenIdProvider, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    redeem = OpenIdClient.redeem
+
+    async def refuse_the_header(client: OpenIdClient, *rest: Any) -> Any:
+        if client.pages.client_auth != "client_secret_post":
+            raise TokenError("login.refused", "invalid_client")
+        return await redeem(client, *rest)
+
+    monkeypatch.setattr(OpenIdClient, "redeem", refuse_the_header)
+    (folder / "secret").write_text("a+b/c=\n")
+
+    done = setup(
+        folder, f"login --issuer {provider.issuer} --client-id {PAGES_CLIENT} --physician Arzt --client-secret secret"
+    )
+
+    assert (done.returncode, saved(folder)["gateway"].get("client_auth")) == (0, "client_secret_post"), done.stderr
+    assert "a+b/c=" not in done.stderr + (folder / "north/config.toml").read_text()
+
+
+def test_the_ehr_is_saved_only_if_it_has_the_test_patient(folder: Path) -> None:
+    with mock_ehr() as ehr:
+        ehr.put(patient("p1", "4711", "Weiß", "Otto"), entry("AllergyIntolerance", "a1", "Penicillin", "p1"))
+        typed = f"ehr --ehr {ehr.base}/ --number-system {SYSTEM} --test-patient"
+
+        assert (setup(folder, f"{typed} 4712").returncode != 0, "source" in saved(folder)) == (True, False)
+        done = setup(folder, f"{typed} 4711")
+
+    assert (done.returncode, saved(folder)["source"]) == (0, {"fhir": ehr.base}), done.stderr
+    assert "register_without_key" not in saved(folder)
+    assert "keys" in (folder / "caretrace-jwks.json").read_text()
+
+
+def test_the_drop_in_serves_port_443_and_keeps_what_another_part_has_set(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(install_systemd(folder)))
+    home = (folder / "north").rename(folder / "var/lib/caretrace")
+    pem, key = str(folder / "front.pem"), str(folder / "front.key")
+    monkeypatch.setattr(setup_parts, "ask", lambda *_: pytest.fail("each question has its option"))
+
+    setup_parts.set_address(setup_parts.Setup(*home_and_service(home), {"url": HOST, "certificate": pem, "key": key}))
+    setup_parts.set_audit(
+        setup_parts.Setup(*home_and_service(home), {"sender": "pacs.north.example", "sender_ca": pem})
+    )
+
+    drop_in = (folder / "etc/systemd/system/caretrace-gateway.service.d/setup.conf").read_text()
+    for line in ("--listen 0.0.0.0:443", "--atna 0.0.0.0:6514", "AmbientCapabilities=CAP_NET_BIND_SERVICE"):
+        assert drop_in.count(line) == 1
+    assert f"chown root:caretrace-gateway {folder}/etc/caretrace/gateway-tls.pem" in (folder / "typed").read_text()
+    assert (folder / "etc/caretrace/gateway-tls.pem").stat().st_mode & 0o777 == 0o640
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ("a = 1", 'a = 1\n\n[gateway]\nroles = { "Arzt 1" = "physician" }\n'),
+        ("[gateway]\nroles = 1  # Kim\nurl = 2\n", '[gateway]\nroles = { "Arzt 1" = "physician" }  # Kim\nurl = 2\n'),
+        (
+            "[x]\nroles = 1\n[gateway]\nurl = 2\n\n# Kim\n[gateway.roles]\nold = 1\n",
+            '[x]\nroles = 1\n[gateway]\nurl = 2\nroles = { "Arzt 1" = "physician" }\n\n# Kim\n',
+        ),
+    ],
+)
+def test_a_setting_is_written_into_its_table_however_the_file_is_laid_out(before: str, after: str) -> None:
+    assert with_settings(before, {("gateway", "roles"): {"Arzt 1": "physician"}}) == after

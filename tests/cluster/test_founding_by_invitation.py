@@ -1,0 +1,58 @@
+"""Four hospitals found a network with one invitation, and a fifth joins it. No file is carried."""
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from caretrace.protocol.versions import FOUNDING, RELEASED
+from cli.home import end_holder
+from tests.support.members import free_port
+from tests.support.people_at_commands import Dialogue
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+OF_ORGANISATION = {"CARETRACE_PASSPHRASE": "of the organisation"}
+WORDS = r"aloud: +([a-z ]+)\n"
+
+
+@pytest.fixture
+def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    yield (made := tmp_path_factory.mktemp("f"))
+    for pid_file in made.glob("*/run/node.pid"):
+        end_holder(pid_file)
+
+
+def hospital(folder: Path, name: str, *words: str) -> Dialogue:
+    typed = Dialogue(folder, *words, "--home", name, "--port", free_port(), environment=OF_ORGANISATION)
+    typed.answer(name, "127.0.0.1", "10")
+    return typed
+
+
+def confirm(*everybody: Dialogue) -> None:
+    assert len({each.hear(WORDS) for each in everybody}) == 1
+    for each in everybody:
+        each.answer("yes")
+
+
+def test_four_founders_reach_the_newest_version_and_a_fifth_hospital_gets_its_invite(folder: Path) -> None:
+    north = hospital(folder, "north", "found", "--wait", "4")
+    invitation = north.hear(r"ct1-\w+")
+    founders = [north, *(hospital(folder, name, "join", invitation) for name in ("east", "south", "west"))]
+    confirm(*founders)
+
+    for each in founders:
+        shown = each.end()
+        assert ("and is ready" in shown, f"version {RELEASED} begins" in shown) == (True, True), shown
+    protocol = json.loads(Dialogue(folder, "status", "--home", "west", "--json").end())["protocol"]
+    assert (protocol.get("upgrade") or protocol)["version"] == RELEASED >= FOUNDING
+
+    harbour = hospital(folder, "harbour", "join", "--wait", "--no-start")
+    east = Dialogue(folder, "members", "invite", harbour.hear(r"ct2-\w+"), "--home", "east")
+    confirm(harbour, east)
+    propose = east.end().partition("Next: caretrace ")[2].split()
+    harbour.end()
+    Dialogue(folder, *propose, "--home", "east", environment=OF_ORGANISATION).end()
+    assert (folder / "harbour.card.json").read_bytes() == (folder / "harbour/card.json").read_bytes()
+    assert (folder / "harbour/genesis.json").read_bytes() == (folder / "north/genesis.json").read_bytes()
