@@ -22,6 +22,7 @@ from caretrace.protocol.consent import Grant, Period, Provision
 from caretrace.protocol.genesis import Genesis
 from caretrace.protocol.receipt import verify_receipt
 from caretrace.protocol.transaction import decode_transaction
+from caretrace.protocol.versions import RELEASED
 from cli.command import Answer, Verb
 from cli.record_import import BundleError, PatientBundle, Resource, read_folder
 from node.fhir.facts import with_records
@@ -61,7 +62,7 @@ def demo(count: int, keep: bool, bundles_folder: Path) -> Answer:
     kept, tour = False, ""
     try:
         stage.scene(f"{count} hospitals start, each with a node of its own")
-        cluster = open_network(stage.folder, count, "pbft", None, stage.say)
+        cluster = open_network(stage.folder, count, "pbft", None, stage.say, protocol=RELEASED)
         try:
             stage.say(f"chain {cluster.network}: all {count} are ready and agree")
             if len(bundles) > _PATIENTS_MAX:
