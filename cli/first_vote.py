@@ -22,6 +22,7 @@ from cli.home import load_genesis
 from cli.meeting import Founded
 from cli.newcomer import Newcomer, await_readiness, session_with
 from cli.questions import say
+from cli.summary import Mark, Summary
 
 _VOTING_S, _LOOK_S, _MINUTE_S = 45, 0.25, 60
 _PATIENCE_S = 180.0
@@ -40,17 +41,16 @@ def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
         if versions and not reasons and len(founded.voters) >= genesis.validators.quorum:
             begins = _vote(me, founded.voters, versions)
     state = "is not ready yet" if reasons else "is ready" if starts else "can start"
-    mark, others = "!" if reasons else "✓", len(body.members) - 1
-    lines = [f"{mark} {me.card.name} has founded the network with {others} others, and {state}."]
-    lines += [f"  {reason}: caretrace doctor" for reason in reasons]
+    sentence = f"{me.card.name} has founded the network with {len(body.members) - 1} others, and {state}."
+    lines = [f"{reason}: caretrace doctor" for reason in reasons]
     if begins:
         at = datetime.fromisoformat(begins).astimezone()
-        lines.append(f"  Protocol version {RELEASED} begins with the first block after {at:%H:%M}.")
+        lines.append(f"Protocol version {RELEASED} begins with the first block after {at:%H:%M}.")
     elif versions:
-        lines.append(
-            f"  The founders must still vote for protocol version {versions[0]}: caretrace members propose upgrade"
-        )
-    lines += [f"  {line}" for line in me.advice(has_started=starts)]
+        lines.append(f"Vote for protocol version {versions[0]}: caretrace members propose upgrade {versions[0]}")
+    summary = Summary(
+        sentence, body="\n".join(lines + me.advice(has_started=starts)), mark=Mark.WARNING if reasons else Mark.GOOD
+    )
     fields = {
         "name": me.card.name,
         "home": str(me.home.path),
@@ -62,7 +62,7 @@ def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
         "protocol": body.version,
         "upgrade": {"version": RELEASED, "at": begins} if begins else None,
     }
-    return Answer(fields, "\n".join(lines), exit_code=Exit.UNHEALTHY if reasons else Exit.OK)
+    return Answer(fields, summary.text(), exit_code=Exit.UNHEALTHY if reasons else Exit.OK)
 
 
 def _vote(me: Newcomer, voters: Sequence[str], versions: Sequence[int]) -> str | None:

@@ -38,6 +38,7 @@ from cli.options import FILE, any_case, signing
 from cli.passphrases import Passphrases
 from cli.service import home_and_service
 from cli.session import home_of_node
+from cli.summary import Summary
 from node.config import load_config
 from node.proxy import proxy_of
 
@@ -94,7 +95,7 @@ def _call(session: Session, invitation: Invitation, out: Path | None) -> Answer:
     place = out or Path(f"{card.name}.card.json")
     write_private(place, msgspec.json.format(msgspec.json.encode(card)) + b"\n", replace=True)
     propose = f"caretrace members propose admit {place} --key {session.status.member}-organisation.key"
-    text = f"✓ {card.name} has its invite, and you have its card.\n  Next: {propose}"
+    text = Summary(f"{card.name} has its invite, and you have its card.", [f"Next: {propose}"]).text()
     return Answer(invite_fields(load_invite(data)) | {"card": str(place)}, text)
 
 

@@ -33,6 +33,7 @@ from cli.options import FILE
 from cli.passphrases import Passphrases
 from cli.running import run_node
 from cli.session import home_of
+from cli.summary import Summary
 from node.config import Home, load_config
 
 
@@ -73,11 +74,11 @@ def _join_later(options: HomeOptions) -> Answer:
     _store_invite(me.home, data, found)
     if not options.no_start:
         me.start()
-    lines = [
-        f"✓ {me.card.name} has the invite of {found.invite.inviter}. Its node connects once the members have voted.",
-        *me.advice(has_started=not options.no_start),
-    ]
-    return Answer(invite_fields(found) | {"home": str(me.home.path)}, "\n  ".join(lines))
+    sentence = (
+        f"{me.card.name} has the invite of {found.invite.inviter}. Its node connects once the members have voted."
+    )
+    summary = Summary(sentence, body="\n".join(me.advice(has_started=not options.no_start)))
+    return Answer(invite_fields(found) | {"home": str(me.home.path)}, summary.text())
 
 
 def _join_with_file(data: bytes, options: HomeOptions) -> Answer:

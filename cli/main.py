@@ -50,9 +50,10 @@ SECTIONS = {
         "study": "cli.study:study",
     },
     "For hospital IT, to set up": {
-        "init": "cli.founding:init",
-        "found": "cli.founding:found",
-        "join": "cli.founding:join",
+        "init": "cli.init:init",
+        "found": "cli.found:found",
+        "join": "cli.join:join",
+        "setup": "cli.setup:setup",
         "members": "cli.members:members",
         "login": "cli.login:login",
         "practitioner": "cli.people:practitioner",

@@ -69,9 +69,10 @@ class Stored(_Message, frozen=True):
 
 
 class Stop(_Message, frozen=True):
-    """The meeting ends without a result."""
+    """The meeting ends without a result: for all, or with ``is_refusal`` only for the caller who gets this."""
 
     reason: _Text
+    is_refusal: bool = False
 
 
 Message = Hello | News | Terms | Numbers | Consent | Founded | Stored | Stop
@@ -121,7 +122,7 @@ class Meeting:
 
     def refuse(self, line: int, reason: str) -> None:
         """Send a caller away."""
-        self.send(line, Stop(reason))
+        self.send(line, Stop(reason, is_refusal=True))
         self.lines.hang_up(line)
 
     def receive(self) -> tuple[int, Message | None]:
@@ -158,7 +159,9 @@ class Meeting:
             elif isinstance(message, News):
                 on_news(message)
             elif isinstance(message, Stop):
-                raise stopped(f"{self.names[line]} has stopped: {message.reason}")
+                raise stopped(
+                    f"{self.names[line]} has {'refused' if message.is_refusal else 'stopped'}: {message.reason}"
+                )
             else:
                 raise stopped(f"the connection to {self.names[line]} has ended")
         return collected

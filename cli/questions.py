@@ -32,6 +32,8 @@ def ask(question: str, option: str, default: str | None = None, *, is_secret: bo
         line = sys.stdin.readline(_LINE_MAX)
         if not (line and sys.stdin.isatty()):
             click.echo(err=True)
+        if not line and sys.stdin.isatty():
+            raise click.Abort
         if line.strip() or default is not None:
             return line.strip() or default or ""
         if not line:

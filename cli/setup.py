@@ -19,6 +19,7 @@ from cli.options import FOLDER, Function, with_options
 from cli.questions import say
 from cli.service import home_and_service
 from cli.setup_parts import Setup, set_address, set_audit, set_ehr, set_login
+from cli.summary import Mark, Summary
 from node.config import ConfigError, parse_host_port
 
 _PARTS = {"address": set_address, "login": set_login, "ehr": set_ehr, "audit": set_audit}
@@ -105,26 +106,21 @@ def _apply(run: Setup) -> Answer:
     home, name, url = run.home, run.config.name, run.config.gateway.url
     fields: dict[str, object] = {"home": str(home.path), "url": url or None, "restarted": run.service is not None}
     if run.service is None:
-        lines = [
-            f"✓ The settings of {name} are saved.",
-            f"Restart the node: caretrace stop {home_option(home.path)}, then start",
-        ]
-        lines += [f"Start the gateway: sh {run.gateway.script}"] if url else []
-        return Answer(fields | {"findings": []}, "\n  ".join(lines))
+        steps = [f"Restart the node: caretrace stop {home_option(home.path)}, then start it again."]
+        steps += [f"Start the gateway: sh {run.gateway.script}"] if url else []
+        return Answer(fields | {"findings": []}, Summary(f"The settings of {name} are saved.", steps).text())
     say("Restarting the services.")
     run.service.restart()
     await_readiness(home, _START_S)
     findings = [*_start_gateway(run), *examine(home, lambda: session_with(home).node.get("/v1/status", Json))]
     is_well = all(each.state != "bad" for each in findings)
-    lines = [
-        f"✓ {name} runs{f', and its staff work at {url}' if url else ''}." if is_well else f"✗ {name} has a problem."
-    ]
-    lines += [f"{each.subject}: {each.detail}\n    try: {each.try_this}" for each in findings if each.state != "good"]
-    return Answer(
-        fields | {"findings": [*map(asdict, findings)]},
-        "\n  ".join(lines),
-        exit_code=Exit.OK if is_well else Exit.UNHEALTHY,
+    found = "\n".join(
+        f"{each.subject}: {each.detail}\n  try: {each.try_this}" for each in findings if each.state != "good"
     )
+    sentence = f"{name} runs, and its staff work at {url}." if url else f"{name} runs."
+    summary = Summary(sentence, body=found) if is_well else Summary(f"{name} has a problem.", body=found, mark=Mark.BAD)
+    fields["findings"] = [*map(asdict, findings)]
+    return Answer(fields, summary.text(), exit_code=Exit.OK if is_well else Exit.UNHEALTHY)
 
 
 def _start_gateway(run: Setup) -> list[Finding]:

@@ -10,6 +10,7 @@ import pytest
 import cli.login
 from testnet.openid_provider import PAGES_CLIENT, OpenIdProvider
 from tests.support.logged_in import FHIR, URL
+from tests.support.patience import PATIENCE_S
 from tests.support.program import answer_of, caretrace
 
 
@@ -18,7 +19,7 @@ def provider(monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenIdProvider]:
     """A provider at which the person at the terminal logs in as a physician."""
 
     def visit(address: str) -> str:
-        return httpx.get(f"{address}&login_hint=ito", trust_env=False).headers["location"] + "\n"
+        return httpx.get(f"{address}&login_hint=ito", trust_env=False, timeout=PATIENCE_S).headers["location"] + "\n"
 
     monkeypatch.setattr(cli.login, "visit", visit)
     with OpenIdProvider() as running:

@@ -20,6 +20,7 @@ from node.logins.tokens import TokenError
 from testnet.openid_provider import PAGES_CLIENT, OpenIdProvider
 from tests.support.mock_ehr import SYSTEM, entry, mock_ehr, patient
 from tests.support.mock_systemd import install_systemd
+from tests.support.patience import PATIENCE_S
 from tests.support.program import Done, caretrace
 from tests.support.tls_front import make_certificate
 
@@ -40,7 +41,9 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @pytest.fixture
 def provider(folder: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[OpenIdProvider]:
     monkeypatch.setattr(
-        setup_parts, "visit", lambda url: httpx.get(f"{url}&login_hint=ito", trust_env=False).headers["location"]
+        setup_parts,
+        "visit",
+        lambda url: httpx.get(f"{url}&login_hint=ito", trust_env=False, timeout=PATIENCE_S).headers["location"],
     )
     assert setup(folder, f"address --url {HOST} --certificate none").returncode == 0
     with OpenIdProvider() as running:

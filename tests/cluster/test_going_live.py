@@ -234,7 +234,7 @@ def test_four_hospitals_found_the_network_with_one_command_each(pilot: Pilot) ->
     typed = {each: host if each is pilot.north else each.begin(join) for each in pilot.machines.values()}
 
     for until_said in ("has come|Here so far", "Signed", "(?!)"):
-        for machine, each in typed.items():
+        for machine, each in reversed(typed.items()):
             pilot.reply(machine, each, "1", until_said)
 
     assert len({each.hear("aloud: (.*)") for each in typed.values()}) == 1
