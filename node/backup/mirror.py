@@ -97,7 +97,7 @@ def _objects(bucket: "Bucket") -> dict[str, int]:
 
 
 def _files(backups: Backups) -> dict[str, _State]:
-    found = {}
+    found: dict[str, _State] = {}
     for folder in _FOLDERS:
         with suppress(FileNotFoundError), os.scandir(backups.folder / folder) as entries:
             found |= {name: _state(each.stat()) for each in entries if _FILE.match(name := folder + each.name)}

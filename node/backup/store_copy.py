@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pyrage
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from nacl.utils import random
 from pyrage import x25519
 
@@ -38,7 +39,16 @@ from node.vault.rows import (
     tag_of,
     unpack_rows,
 )
-from node.vault.store_files import StoreFiles, StorePlace, count_rows, create_database, dead_slots, join, store_errors
+from node.vault.store_files import (
+    StoreFiles,
+    StorePlace,
+    count_rows,
+    create_database,
+    dead_slots,
+    join,
+    read_note,
+    store_errors,
+)
 from node.vault.store_repair import keep_row
 from storage.files import make_folder
 
@@ -47,6 +57,7 @@ SEGMENT_BYTES = 32 << 20
 SMALL_SEGMENTS_MAX = 64
 """Each backup adds a segment. So many small ones in a row are copied again, as one."""
 _KNOWN_SETS_MAX = 1000
+_EXPLAINED_SLOTS_MAX = 100_000
 
 
 # --- Copying ----------------------------------------------------------------------------------------------------------
@@ -77,7 +88,7 @@ def copy_store(place: StorePlace, backups: Backups, recipients: Sequence[x25519.
                 dead = dead_slots(database, files.keys)
                 while rows.copy_segment(only_full=False):
                     pass
-                rows.find_unlisted()
+                rows.find_unlisted(dead)
                 records, blobs = count_rows(database, RECORD), count_rows(database, BLOB)
             pieces = _copy_keys(files.keys, rows.last, dead, backups, recipients, earlier)
         rows.check_keys(pieces)
@@ -135,12 +146,26 @@ class _Rows:
         self.segments.append(Segment(sha256=_keep(self._folder, data), size_bytes=len(data), last=rows[-1][0]))
         return True
 
-    def find_unlisted(self) -> None:
+    def find_unlisted(self, dead: Iterable[int]) -> None:
         """Name the new rows that the index has, and that a damaged page of the table hides."""
+        if self._explains_new_slots(dead):
+            return
         query = """SELECT slot FROM items AS entry INDEXED BY by_tag
             WHERE slot > ? AND NOT EXISTS (SELECT 1 FROM items WHERE slot = entry.slot)"""
         for (slot,) in self._files.reader.execute(query, (self._last_before,)):
             self.damaged[f"row {slot}"] = "the store's index has it, but its table does not"
+
+    def _explains_new_slots(self, dead: Iterable[int]) -> bool:
+        """Tell whether each new slot is a listed or a removed row. That spares the search of the whole index."""
+        database, keys = self._files.reader, self._files.keys
+        commits, _, last = str(read_note(database, "last slot")).partition(" ")
+        if commits != str(read_note(database, "commits")) or not last.isdecimal():
+            return False
+        new = range(self._last_before + 1, max(int(last), self.last) + 1)
+        if new.stop - new.start > _EXPLAINED_SLOTS_MAX:
+            return False
+        listed = (slot for (slot,) in database.execute("SELECT slot FROM items WHERE slot > ?", (self._last_before,)))
+        return all(keys.key(slot) == NO_KEY for slot in {*new}.difference(listed, dead))
 
     def check_keys(self, pieces: Sequence[KeyPiece]) -> None:
         """Open the rows of earlier sets whose piece of the key file has changed. The change may be damage."""
@@ -184,19 +209,27 @@ def _copy_keys(
         number, place = divmod(slot * KEY_BYTES, PIECE_BYTES)
         blanks.setdefault(number, []).append(place)
     pieces, end = [], (last + 1) * KEY_BYTES
+    buffer = memoryview(bytearray(PIECE_BYTES))
     for number, begin in enumerate(range(0, end, PIECE_BYTES)):
-        plain = bytearray(os.pread(keys.descriptor, min(PIECE_BYTES, end - begin), begin))
+        plain = buffer[: os.preadv(keys.descriptor, [buffer[: end - begin]], begin)]
         for place in blanks.get(number, ()):
             if place < len(plain):
                 plain[place : place + KEY_BYTES] = NO_KEY
-        digest = sha256(plain)
-        digest.update(sealed_to)
-        piece = known.get(content := digest.hexdigest())
+        piece = known.get(content := _fingerprint(plain, sealed_to))
         if piece is None or not _is_there(backups.keys_folder, piece):
             sealed = pyrage.encrypt(bytes(plain), list(recipients))
             piece = KeyPiece(sha256=_keep(backups.keys_folder, sealed), size_bytes=len(sealed), content=content)
         pieces.append(piece)
     return pieces
+
+
+def _fingerprint(keys: memoryview, sealed_to: bytes) -> str:
+    """Return a value that changes with these keys, and reveals nothing of them.
+
+    Each backup reads all keys, and GMAC is ten times faster than SHA-256. Its own key need not be secret, because
+    nobody chooses the input. The hash hides its result, which is linear in the keys.
+    """
+    return sha256(AESGCM(bytes(16)).encrypt(bytes(12), b"", keys) + sealed_to).hexdigest()
 
 
 def _keep(folder: Path, data: bytes) -> str:

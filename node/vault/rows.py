@@ -164,6 +164,11 @@ class RowKeys:
         """Whether no database was ever joined to this file."""
         return not self.commits and self.slots == FIRST_SLOT
 
+    @property
+    def last_taken(self) -> int:
+        """The last slot that was taken since this file was opened; -1 if none was."""
+        return self._next - 1
+
     def note_commits(self, commits: int) -> None:
         """Write that number. The next sync of this file makes it durable."""
         os.pwrite(self.descriptor, commits.to_bytes(KEY_BYTES, "big"), KEY_BYTES)

@@ -533,6 +533,8 @@ def _commit(
         commits = read_note(database, "commits") + 1
         if sync:
             write_note(database, "commits", commits)
+            # For backups. With the commit's number, because an earlier release would leave this note as it is.
+            write_note(database, "last slot", f"{commits} {keys.last_taken}")
     if sync:
         try:
             keys.note_commits(commits)

@@ -34,7 +34,7 @@ from tests.support.live_node import LiveChain
 from tests.support.operated_nodes import founded
 from tests.support.stored import store_in
 
-NEW, LARGE_EVERY, REPLACED, TURNS = 100, 100, 3, 5
+NEW, LARGE_EVERY, REPLACED, TURNS = 100, 100, 3, 7
 RECIPIENT = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
 
 
@@ -107,15 +107,17 @@ def main(folder: Path, sizes: list[int]) -> None:
             (folder / str(size)).mkdir(parents=True)
             fill(folder / str(size), size)
             add_earlier_sets(Backups(folder / str(size) / "backups"))
-    for _ in range(TURNS):
-        for size in sizes:
-            home = Home(folder / str(size) / "north")
-            with closing(store_in(home.path)) as store:
-                add_records(home, store, size)
+    stores = {size: store_in(folder / str(size) / "north") for size in sizes}
+    for _ in range(1 + TURNS):
+        for size, store in stores.items():
+            add_records(Home(folder / str(size) / "north"), store, size)
             times[size].append(back_up(folder / str(size)))
     for size, each in times.items():
+        stores[size].close()
+        # The first backup after a node's start also searches the whole index.
+        sys.stdout.write(f"{size:,} records: first {each.pop(0):.2f} s, then ")
         ratio = median(each) / median(times[sizes[0]])
-        sys.stdout.write(f"{size:,} records: {median(each):.2f} s ({min(each):.2f} to {max(each):.2f}), x{ratio:.2f}\n")
+        sys.stdout.write(f"{median(each):.2f} s ({min(each):.2f} to {max(each):.2f}), x{ratio:.2f}\n")
 
 
 if __name__ == "__main__":

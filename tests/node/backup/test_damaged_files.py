@@ -10,6 +10,7 @@ import pytest
 from caretrace.protocol.ids import IdKind
 from node.backup.backups import restore_file
 from node.backup.sets import BackupError
+from node.backup.store_copy import _Rows
 from node.config import Home, load_config
 from node.vault.inventory import LOST_RECORDS, MISSING_RECORDS, Inventory
 from node.vault.rows import KEY_BYTES, NAMES_KEY, seal_row
@@ -151,3 +152,20 @@ def test_a_backup_names_a_new_row_that_its_page_does_not_list(north: Hospital) -
     flip(place.database, page * PAGE_BYTES + 4)  # The number of rows, which is 3.
 
     assert list(north.back_up().damaged) == [f"row {slot}"]
+
+
+def test_a_backup_searches_the_whole_index_only_if_a_new_slot_is_not_explained(
+    north: Hospital, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    explained, explains = [], _Rows._explains_new_slots
+    monkeypatch.setattr(_Rows, "_explains_new_slots", lambda *given: explained.append(explains(*given)))
+    north.store.change({"test-01": b"replaced", "test-02": b"erased"})
+    north.store.erase("test-02")
+    north.store.change({"test-01": b"kept"})
+
+    north.back_up()
+    with closing(sqlite3.connect(north.store.place.database)) as database, database:
+        database.execute("UPDATE notes SET value = value + 1 WHERE name = 'commits'")  # As release 0.6.0 commits.
+    north.back_up(1)
+
+    assert explained == [True, False]
