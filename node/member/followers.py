@@ -15,7 +15,7 @@ import trio
 from caretrace.protocol.block import OUTCOME, Event, Header
 from caretrace.protocol.transaction import Transaction
 from node.member.context import MemberContext
-from node.vault.errors import VaultFullError, VaultUnreachableError
+from node.vault.errors import DataKeyDamagedError, RowDamagedError, VaultFullError, VaultUnreachableError
 
 CURRENT_EVERY_S = 1.0
 
@@ -63,6 +63,7 @@ class Follower(ABC, Generic[Key]):
         self.pending: dict[Key, int] = {}
         """The unfinished keys, oldest first, each with the time in milliseconds at which this run learned of it."""
         self._fresh: set[Key] = set()
+        self._damaged: set[Key] = set()
         self._is_starting = False
         self._rescan_at = -math.inf
         self._retry_at = math.inf
@@ -128,9 +129,9 @@ class Follower(ABC, Generic[Key]):
             self._wake = trio.Event()
             try:
                 await self.step(retries=trio.current_time() >= self._retry_at)
-            except (VaultFullError, VaultUnreachableError) as error:
+            except* (VaultFullError, VaultUnreachableError) as errors:
                 # The node's status names the disk.
-                log.debug("%s is interrupted, and continues in %g s: %s", self.name, self.retry_s, error)
+                log.debug("%s is interrupted, and continues in %g s: %s", self.name, self.retry_s, errors.exceptions)
                 await trio.sleep(self.retry_s)
 
     async def step(self, *, retries: bool = True) -> None:
@@ -140,7 +141,7 @@ class Follower(ABC, Generic[Key]):
                 await self._scan()
             keys = [key for key in self.pending if retries or key in self._fresh]
             self._fresh = set()
-            unfinished = set(await self.work(keys)) if keys else set()
+            unfinished = await self._work_around_damage(keys) if keys else set()
         except BaseException:
             self._retry_at = -math.inf
             raise
@@ -151,6 +152,19 @@ class Follower(ABC, Generic[Key]):
                     self.want(key)
         retry_at = trio.current_time() + self.retry_s if unfinished else math.inf
         self._retry_at = retry_at if retries else min(retry_at, self._retry_at)
+
+    async def _work_around_damage(self, keys: Sequence[Key]) -> set[Key]:
+        """Return the unfinished keys. A damaged row of the store stops only the keys that need it."""
+        try:
+            return set(await self.work(keys))
+        except* (RowDamagedError, DataKeyDamagedError) as errors:
+            if len(keys) == 1 and keys[0] not in self._damaged:
+                self._damaged.add(keys[0])
+                log.error("%s waits for a damaged row; see caretrace health: %s", self.name, errors.exceptions)
+        if len(keys) == 1:
+            return {*keys}
+        half = len(keys) // 2
+        return await self._work_around_damage(keys[:half]) | await self._work_around_damage(keys[half:])
 
     async def _scan(self) -> None:
         self._rescan_at = trio.current_time() + self.rescan_s

@@ -12,8 +12,8 @@ import msgspec
 from msgspec.structs import replace
 
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
-from node.contracts.entries import PEOPLE, Patient
-from node.contracts.signers import DELEGATES, is_unclaimed
+from node.contracts.entries import PEOPLE, Patient, acts_for
+from node.contracts.signers import is_unclaimed
 from node.member.context import MemberContext
 from node.member.custodian import PeerUnreachableError
 from node.member.followers import Follower, unfinished_of
@@ -28,16 +28,17 @@ log = logging.getLogger("caretrace.custody")
 
 
 class NamesakeRequest(Value, frozen=True):
-    """Repeats a practitioner's search, which has found a file without a key at the asking hospital."""
+    """Repeats a practitioner's search, which has found ``file``, one without a key at the asking hospital."""
 
     practitioner: Bytes32
+    file: Bytes32
     height: Uint
     name: Text
     birth_date: Text
 
 
 class NamesakeAnswer(Value, frozen=True):
-    """The files that fit and can have exclusions. They are on the ledger at ``height``."""
+    """The files that fit. One without a key may be claimed later, and get exclusions. ``height`` has them."""
 
     files: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=FOUND_MAX)]
     height: Uint
@@ -110,9 +111,8 @@ class Namesakes(Follower[bytes]):
         known = await in_thread(self._search.names.by_did, patient, reads_only=True)
         # The name of a patient who was forgotten must not stay here, or travel.
         members = {self._context.member, *self._search.hospitals()} if known and known.person.name else set()
-        request = NamesakeRequest(
-            search.practitioner, self._context.ledger.head.height, search.query.name, search.query.birth_date
-        )
+        height = self._context.ledger.head.height
+        request = NamesakeRequest(search.practitioner, patient, height, search.query.name, search.query.birth_date)
 
         async def ask(member: str) -> bool:
             files = None if member in silent else await self._ask(member, request)
@@ -150,29 +150,36 @@ class Namesakes(Follower[bytes]):
     @NAMESAKES_SERVICE.handler
     async def on_request(self, peer: str, request: NamesakeRequest) -> NamesakeAnswer | None:
         """Answer another hospital. Answer None if this node cannot tell now."""
-        if PEOPLE.get(self._context.state, request.practitioner) is None:
+        if not all(PEOPLE.get(self._context.state, each) for each in (request.practitioner, request.file)):
             await self._context.catch_up(request.height)
         is_fit = is_clinician(PEOPLE.get(self._context.state, request.practitioner))
         return await self._answer(peer, request) if is_fit and peer in self._search.hospitals() else None
 
     async def _answer(self, peer: str, request: NamesakeRequest) -> NamesakeAnswer | None:
-        state, query = self._context.state, Query("", request.name, request.birth_date)
+        query = Query("", request.name, request.birth_date)
         try:
             fitting = await in_thread(self._search.fitting, query, reads_only=True)
-            found = [e for e in fitting if e.did and (not is_unclaimed(state, e.did) or DELEGATES.get(state, e.did))]
+            found = [each for each in fitting if each.did and each.did != request.file]
             if found and peer != self._context.member:
                 # Attack: a hospital looks up DIDs by name in this way, and the privacy officer does not see it.
                 await self._search.note_for(peer, request.practitioner, query, found)
-            await in_thread(self._tell_once, [each.did for each in found if each.did], peer)
+            await in_thread(self._note_namesake, [each.did for each in found if each.did], peer, request.file)
         except VaultError as error:
             log.error("a question of %s about a file without a key cannot be answered: %s", peer, error)
             return None
+        if found:
+            self.on_found()
         return NamesakeAnswer(tuple(each.did for each in found if each.did), self._context.ledger.head.height)
 
-    def _tell_once(self, patients: Iterable[bytes], member: str) -> None:
+    def _note_namesake(self, patients: Iterable[bytes], member: str, file: bytes) -> None:
+        """Tell patients with a key of a member's file. Store it for the others: it may be newer than their search."""
+        state = self._context.state
+        person = PEOPLE.get(state, file)
         for did in patients:
-            is_keyless = is_unclaimed(self._context.state, did)
-            if not is_keyless and member not in self._files.relations(did).told_of:
+            if is_unclaimed(state, did):
+                if isinstance(person, Patient) and acts_for(member, person.member, state):
+                    self._files.add_source(did, file)
+            elif member not in self._files.relations(did).told_of:
                 self._tell(did, member)
                 self._files.change(did, lambda known: replace(known, told_of=known.told_of | {member}))
 

@@ -42,6 +42,7 @@ from node.people.unclaimed import Objections
 from node.records.closures import Closures, freezes_all
 from node.records.held_records import find_label_key
 from node.records.labels import read_labels, unread_tags
+from node.records.lost_exclusions import is_lost
 from node.vault.data_keys import DataKeys
 from node.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.views.access import Treatment
@@ -70,6 +71,7 @@ class RecordClearance:
         closed: the code of the reason why nobody gets it.
         protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
         is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
+        is_lost: tells whether this member has lost a version. It reads the store, and is only asked after a denial.
     """
 
     record: bytes
@@ -79,13 +81,14 @@ class RecordClearance:
     protection: ProtectionPolicy
     other_files: PersonsFiles
     is_sensitive: bool
+    is_lost: Callable[[bytes], bool]
 
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
         """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
         if self.closed or permit.consent == BY_CLAIM:
             return self.closed
         if is_shut_by_holder(state, permit, self.entry, time_ms, self.known):
-            return DENIED
+            return self._denial(lambda known: not is_shut_by_holder(state, permit, self.entry, time_ms, known))
         if (self.protection != "open" and permit.consent == BY_TREATMENT) or (
             self.protection == "closed" and permit.case
         ):
@@ -100,7 +103,7 @@ class RecordClearance:
     def for_search(self, state: StateReader, reader: bytes, treatment: Treatment, time_s: int) -> str:
         """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
         if not treatment.covers(self.record, self.known):
-            return DENIED
+            return self._denial(partial(treatment.covers, self.record))
         if self.protection != "open" and not self.closed:
             treatment = treatment.by_consent(with_emergencies=self.protection == "emergency")
             if not treatment.covers(self.record, self.known):
@@ -140,6 +143,12 @@ class RecordClearance:
     def as_sensitive(self) -> "RecordClearance":
         """Return the clearance that the record would have with a sensitive label."""
         return dataclasses.replace(self, is_sensitive=True)
+
+    def _denial(self, permits: Callable[[RecordFacts], bool]) -> str:
+        """Return the code of a denial. It is no silent one if the record only may belong to a lost, excluded one."""
+        certain = tuple(each for each in self.known.together if not self.is_lost(each))
+        is_doubt = len(certain) < len(self.known.together) and permits(replace(self.known, together=certain))
+        return DAMAGED if is_doubt else DENIED
 
     def _in_other_files(self, state: StateReader, is_excluded: _IsExcluded) -> str:
         """Decide as if the record were in each other file.
@@ -280,11 +289,18 @@ class Clearance:
             record=record,
             entry=entry,
             known=known,
+            is_lost=self._is_lost,
             closed=closed,
             protection=file.protection,
             other_files=file.other_files,
             is_sensitive=any(file.other_files) and self._is_sensitive(entry.patient, record, known.together),
         )
+
+    def _is_lost(self, version: bytes) -> bool:
+        state = self._context.state
+        entry = RECORDS.get(state, version)
+        is_own = entry is not None and acts_for(self._context.member, entry.custodian, state)
+        return is_own and is_lost(self._data_keys, version)
 
     def _why_closed(self, record: bytes, entry: RecordEntry, file: _FileFacts) -> str:
         if self.closures.is_misfiled(record) or self._has_moved(record):

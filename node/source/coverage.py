@@ -20,7 +20,6 @@ from node.source.rereads import Rereads
 STALE_PERIODS = 2
 """After so many periods of ``refresh_minutes`` without a comparison, searches call a file incomplete."""
 STUDY_POLL_S = 0.1
-_ABANDONED = (Lack("not_copied", ()),)
 
 
 class Coverage:
@@ -87,7 +86,10 @@ class Coverage:
     async def _unfollowed(self, patient: bytes, question: Question) -> FileCoverage:
         """Answer for a file that is not kept in step."""
         is_read = question.is_own or self._pulls.occasions.of(patient, is_requested=False, with_demands=False)
-        return FileCoverage(lacks=_ABANDONED if is_read and await self._pulls.is_abandoned(patient) else ())
+        return FileCoverage(lacks=await self._lacks_of_unfollowed(patient) if is_read else ())
+
+    async def _lacks_of_unfollowed(self, patient: bytes) -> tuple[Lack, ...]:
+        return (Lack(cause, ()),) if (cause := await self._pulls.why_unfollowed(patient)) else ()
 
     async def copy_for_study(
         self, patients: Sequence[bytes], categories: Collection[str], timeout_s: float
@@ -114,10 +116,8 @@ class Coverage:
         # An older copy is no gap. Else the export of a study that is too large for the time could never be complete.
         wanted, files = dict.fromkeys(kinds, ANY_TIME), await self._progress.load()
         found = {each: self._lacks(each, wanted, files.get(each) or FileProgress()) for each in followed}
-        abandoned = {
-            each: _ABANDONED for each in patients if each not in found and await self._pulls.is_abandoned(each)
-        }
-        return self._shown({**found, **abandoned}, kinds)
+        unfollowed = {each: await self._lacks_of_unfollowed(each) for each in patients if each not in found}
+        return self._shown({**found, **unfollowed}, kinds)
 
     def _shown(self, found: Mapping[bytes, Sequence[Lack]], kinds: Collection[str]) -> dict[bytes, list[RecordGap]]:
         gaps = {

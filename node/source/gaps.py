@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
 from caretrace.protocol.codec import Bytes32, Form, MemberName, Uint, Value, encode
-from node.contracts.entries import CUSTODIANS, MEMBER_NAMES, PEOPLE, acts_for, present_name
+from node.contracts.entries import CUSTODIANS, MEMBER_NAMES, PEOPLE, acts_for, former_hospitals, present_name
 from node.member.context import MemberContext
 from node.member.peer_service import PeerService
 from node.member.threads import in_thread
@@ -139,7 +139,7 @@ class Gaps:
     async def _coverage_at(self, member: str, patient: bytes, question: Question, sources: set[str]) -> FileCoverage:
         context = self._context
         if member == context.member:
-            return (await self.own(patient, question) if self.own else None) or FileCoverage()
+            return await self._own_coverage(patient, question) or FileCoverage()
         answer = await self._ask(member, GapRequest(patient, context.ledger.head.height, question))
         if answer is None:
             if member in sources and member in self._hospitals_of(patient):
@@ -159,6 +159,13 @@ class Gaps:
             return FileCoverage(lacks=(Lack("copying", ()),))
         return FileCoverage(lacks=answer.coverage.lacks)
 
+    async def _own_coverage(self, patient: bytes, question: Question) -> FileCoverage | None:
+        try:
+            return await self.own(patient, question) if self.own else None
+        except VaultError as error:
+            log.error("cannot tell what a patient's file lacks: %s", error)
+            return _UNREACHABLE
+
     async def _ask(self, member: str, request: GapRequest) -> GapAnswer | None:
         """Return a member's answer, also if it runs release 0.6.0."""
         peers, deadline = self._context.peers, trio.current_time() + REQUEST_TIMEOUT_S
@@ -174,12 +181,10 @@ class Gaps:
     def _hospitals_of(self, patient: bytes) -> set[str]:
         """Return the members that the ledger connects with a patient."""
         state = self._context.state
-        person = PEOPLE.get(state, patient)
-        return (
-            {present_name(name, state) for name in (*CUSTODIANS.get(state, patient), person.member)}
-            if person
-            else set()
-        )
+        if (person := PEOPLE.get(state, patient)) is None:
+            return set()
+        names = (*CUSTODIANS.get(state, patient), person.member, *former_hospitals(state, patient))
+        return {present_name(name, state) for name in names}
 
     @GAPS_SERVICE.handler
     async def on_request(self, peer: str, request: GapRequest) -> GapAnswer:
@@ -204,11 +209,7 @@ class Gaps:
         # Attack: a member claims that a patient looks, so that her file is copied and its categories are on the ledger.
         is_believed = person is not None and acts_for(peer, person.member, context.state)
         question = request.question if is_believed else Question(fresh=request.question.fresh)
-        try:
-            coverage = await self.own(patient, question) if is_current or not is_concerned else _UNREACHABLE
-        except VaultError as error:
-            log.error("cannot tell what a patient's file lacks: %s", error)
-            coverage = _UNREACHABLE
+        coverage = await self._own_coverage(patient, question) if is_current or not is_concerned else _UNREACHABLE
         if coverage == FileCoverage() and is_concerned and question != request.question:
             coverage = FileCoverage(lacks=(Lack("not_copied", ()),))
         return GapAnswer(context.ledger.head.height, coverage)

@@ -14,6 +14,7 @@ import trio
 from msgspec.structs import replace
 
 from node.config import SourceSettings
+from node.contracts.entries import PEOPLE, acts_for, former_hospitals
 from node.fhir.bundles import PART_TYPES
 from node.fhir.elements import FhirError
 from node.fhir.facts import addresses_in, short_name, stays_by_identifier
@@ -96,13 +97,19 @@ class Pulls:
         is_forgotten = await in_thread(self._registrar.is_forgotten, await self.numbers_of(patient), reads_only=True)
         return FORGOTTEN if is_forgotten else ""
 
-    async def is_abandoned(self, patient: bytes) -> bool:
-        """Tell whether a copy is no longer kept in step, because its patient was forgotten, or has left this hospital.
+    async def why_unfollowed(self, patient: bytes) -> str:
+        """Return the cause of the gap of a file that is not kept in step; empty if readers are told nothing.
 
-        It is False without a copy: then nothing on the ledger shows that this hospital knows the patient.
+        They are told only if the ledger shows that this hospital knows the patient.
         """
-        is_stopped = await self.obstacle(patient) in (FORGOTTEN, NOT_PERMITTED)
-        return is_stopped and bool((await self._progress.copies(patient)).entries)
+        state, member = self._context.state, self._context.member
+        person, obstacle = PEOPLE.get(state, patient), await self.obstacle(patient)
+        hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
+        is_own = any(acts_for(member, each, state) for each in hospitals)
+        if obstacle in (FORGOTTEN, NOT_PERMITTED):
+            return "not_copied" if is_own or (await self._progress.copies(patient)).entries else ""
+        # The desk has not entered the number, or a restoration has lost it.
+        return "identity" if is_own and not obstacle and not await self.numbers_of(patient) else ""
 
     async def find_labels(self, numbers: Sequence[str]) -> None:
         """Ask the EHR whether it protects a patient. If it does not answer now, the first pull learns that."""

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from node.member.followers import Follower
-from node.vault.errors import VaultUnreachableError
+from node.vault.errors import RowDamagedError, VaultUnreachableError
 
 
 class Chores(Follower[str]):
@@ -75,14 +75,29 @@ async def test_a_key_that_is_wanted_during_its_work_gets_another_turn(autojump_c
     assert chores.turns == [(0, "a"), (2, "a")]
 
 
-async def test_work_continues_when_a_missing_disk_is_back(autojump_clock):
+@pytest.mark.parametrize("error", [VaultUnreachableError(), ExceptionGroup("of tasks", [VaultUnreachableError()])])
+async def test_work_continues_when_a_missing_disk_is_back(autojump_clock, error):
     chores = Chores()
-    chores.errors = [VaultUnreachableError("not mounted")]
+    chores.errors = [error]
     chores.want("a")
     async with running(chores):
         await trio.sleep(100)
 
     assert chores.turns == [(0, "a"), (10, "a")]
+
+
+async def test_a_damaged_row_stops_only_the_work_that_needs_it(autojump_clock, caplog):
+    class Damaged(Chores):
+        async def work(self, keys):
+            if "b" in keys:
+                raise RowDamagedError("row 7")
+            return ()
+
+    chores = Damaged("a", "b", "c")
+    async with running(chores):
+        await trio.sleep(100)
+
+    assert ([*chores.pending], caplog.text.count("row 7")) == (["b"], 1)
 
 
 async def test_an_internal_error_is_raised_and_loses_no_key(autojump_clock):

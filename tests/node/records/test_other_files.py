@@ -302,3 +302,16 @@ async def test_a_holder_takes_a_link_only_from_the_patients_hospital_and_with_th
         await LINKS_SERVICE.request(sender.peers, "south", LinkNotice((link,), 0))
 
     assert town.south.clearance.other_files.relations(town.second).links == ()
+
+
+async def test_an_exclusion_after_a_claim_binds_the_other_file_that_the_same_search_had_found(empty_town):
+    town = empty_town
+    first = (await town.north.registrar.register(["urn:north|1"], PERSON)).did
+    town.second = (await town.south.registrar.register(["urn:south|9"], PERSON)).did
+    allergy = await town.add("allergy", "N", patient=first, at="north")
+    await town.search()
+
+    town.claim()
+    town.exclude(Provision(effect="deny"), CLAIMED, "south")
+
+    assert await town.reads(allergy, patient=first, at="north") == [IN_DOUBT]

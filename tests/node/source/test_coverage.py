@@ -17,6 +17,7 @@ from node.gateway.incomplete import COPY_EXTENSION
 from node.member.custodian import PeerUnreachableError
 from node.source import gaps, rereads
 from node.source.lacks import Question
+from node.vault.errors import DataKeyDamagedError
 from node.views.rendering import show_time_ms
 from tests.node.source.test_pulls import ALLERGY, MAX, MEDICINE, PENICILLIN, copy, searched
 from tests.support.ehr_town import FOR_SOUTH, ehr_town, with_gateway
@@ -218,6 +219,23 @@ async def test_a_hospital_that_its_patient_has_left_says_that_it_no_longer_copie
     assert (len(found), codes, await lacks(town.south, OWN)) == (1, ["source.not_copied"], [("not_copied", [])])
     of_study = await town.source.coverage.copy_for_study([PIA.key], ["allergy"], 0)
     assert [each.cause for each in of_study[PIA.key]] == ["not_copied"]
+
+
+async def test_a_hospital_that_its_patient_has_left_before_any_copy_says_so_too(town):
+    assert town.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("south")], "south").code == "ok"
+
+    assert await lacks(town.south, OWN) == [("not_copied", [])]
+
+
+async def test_a_file_whose_number_is_lost_or_damaged_does_not_look_complete(town, monkeypatch):
+    def damaged(_):
+        raise DataKeyDamagedError("one bit")
+
+    monkeypatch.setattr(town.north.patient_numbers, "numbers_of", lambda _: [])
+    assert await lacks(town.north, OWN) == [("identity", [])]
+
+    monkeypatch.setattr(town.north.patient_numbers, "numbers_of", damaged)
+    assert await lacks(town.north, OWN) == [("unreachable", [])]
 
 
 # --- The patient's own look, and studies ------------------------------------------------------------------------------
