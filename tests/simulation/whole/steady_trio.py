@@ -31,6 +31,8 @@ def steady(seed: int) -> Iterator[None]:
         patch.setattr(_run, "_r", random.Random(seed))
         patch.setattr(trio.to_thread, "run_sync", _in_line)
         patch.setattr(trio.from_thread, "check_cancelled", lambda: None)
+        # A thread in line cannot wait for a task, so it only starts it.
+        patch.setattr(trio.from_thread, "run", trio.lowlevel.spawn_system_task)
         yield
 
 

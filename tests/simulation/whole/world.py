@@ -83,4 +83,4 @@ class TraceHandler(logging.Handler):
         self._world = world
 
     def emit(self, record: logging.LogRecord) -> None:
-        self._world.tell(speaker.get(), f"  {record.levelname.lower()}: {record.getMessage()}")
+        self._world.tell(speaker.get(), f"  {record.levelname.lower()}: {self.format(record)}")

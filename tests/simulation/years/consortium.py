@@ -8,8 +8,8 @@ import trio
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED, StateReader
-from caretrace.protocol.genesis import Parameters, chain_id_of, encode_body, founding_preimage, render_file
-from caretrace.protocol.members import Change, FirstChange, Propose, ProposeAnyChange, VoteOn
+from caretrace.protocol.genesis import KEY_KINDS, Parameters, chain_id_of, encode_body, founding_preimage, render_file
+from caretrace.protocol.members import Admit, Change, FirstChange, Propose, ProposeAnyChange, SetRole, VoteOn
 from caretrace.protocol.signatures import sign
 from caretrace.protocol.transaction import derived_id, encode_envelope, sign_body
 from caretrace.protocol.transaction import encode_body as encode_call
@@ -28,13 +28,19 @@ class Consortium:
     """The current members' sites."""
 
     def __init__(
-        self, folder: Path, calendar: Calendar, nursery: trio.Nursery, version: int, founders: Sequence[str] = NAMES
+        self,
+        folder: Path,
+        calendar: Calendar,
+        nursery: trio.Nursery,
+        version: int,
+        founders: Sequence[str] = NAMES,
+        parameters: Parameters | None = None,
     ) -> None:
         self.calendar = calendar
         self.new_site = lambda name: Site(name, folder, calendar, nursery)
         self.sites = [self.new_site(name) for name in founders]
         cards = tuple(site.card for site in self.sites)
-        body = encode_body("years", Parameters(), cards, tree_depth=2, version=version)
+        body = encode_body("years", parameters or Parameters(), cards, tree_depth=2, version=version)
         self.chain_id = chain_id_of(body)
         signatures = {site.name: sign(site.officers[0].seed, founding_preimage(self.chain_id)) for site in self.sites}
         for site in self.sites:
@@ -97,3 +103,14 @@ class Consortium:
             if is_open and voter not in (proposer, concerned) and voter.node.validates():
                 await self.do(voter, VoteOn(proposal, True), voter.officers)
         assert PROPOSALS.get(self.state, proposal).ending == "accepted", change
+
+    async def admit(self, site: Site, sponsor: Site) -> None:
+        """Make a new site a validator."""
+        keys = (getattr(site.card, f"{kind}_key") for kind in KEY_KINDS)
+        await self.decide(Admit(site.name, *keys, site.card.addresses), sponsor)
+        sponsor.invite(site, self.sites)
+        site.start()
+        self.sites.append(site)
+        await self.settle()
+        await self.decide(SetRole(site.name, "validator"), sponsor)
+        await self.until(f"{site.name} votes", site.votes)

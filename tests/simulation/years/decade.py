@@ -8,15 +8,12 @@ from functools import partial
 import trio
 
 from caretrace.protocol.block import VALIDATORS_MIN
-from caretrace.protocol.genesis import KEY_KINDS
 from caretrace.protocol.members import (
-    Admit,
     Officers,
     Reappoint,
     Remove,
     ReplaceKeys,
     SetOfficers,
-    SetRole,
     Succeed,
     Upgrade,
 )
@@ -63,15 +60,8 @@ class Decade:
         assert version_in_force(network.state) == version
 
     async def _admit(self) -> Site:
-        network, site, sponsor = self.network, self.network.new_site(next(self._names)), self._some()
-        keys = (getattr(site.card, f"{kind}_key") for kind in KEY_KINDS)
-        await network.decide(Admit(site.name, *keys, site.card.addresses), sponsor)
-        sponsor.invite(site, network.sites)
-        site.start()
-        network.sites.append(site)
-        await network.settle()
-        await network.decide(SetRole(site.name, "validator"), sponsor)
-        await network.until(f"{site.name} votes", site.votes)
+        site = self.network.new_site(next(self._names))
+        await self.network.admit(site, self._some())
         return site
 
     async def join(self) -> None:

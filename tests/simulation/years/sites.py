@@ -5,6 +5,7 @@ import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from datetime import UTC, datetime, timedelta
+from functools import cached_property
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -40,7 +41,18 @@ BACKUPS_KEPT = timedelta(days=28)
 
 
 class Calendar(World):
-    """A world whose clocks can skip the months in which nothing happens."""
+    """A world whose clocks can skip the months in which nothing happens. Any thread may read them."""
+
+    @cached_property
+    def clock(self) -> trio.abc.Clock:
+        return trio.lowlevel.current_clock()
+
+    @property
+    def now_s(self) -> float:
+        return self.clock.current_time()
+
+    def wall_ms(self) -> int:
+        return self._begins_ms + int(self.now_s * 1000)
 
     def skip(self, days: float) -> None:
         self._begins_ms += round(days * 86_400_000)

@@ -1,0 +1,120 @@
+"""What an EHR does."""
+
+from tests.simulation.years.stories.model import Fact, Person
+from tests.simulation.years.stories.scene import Scene, event
+
+
+def _link(kind: str, other: str) -> dict:
+    return {"link": [{"type": kind, "other": {"reference": f"Patient/{other}"}}]}
+
+
+def _is_movable(s: Scene) -> bool:
+    """Tell whether an entry can change its owner without raising the question whose exclusion binds it."""
+    return bool(s.other and s.entry) and not any(each.record is s.entry for each in s.person.exclusions)
+
+
+async def _publish(s: Scene, fact: Fact, *people: Person) -> None:
+    s.ehr.write_fact(fact)
+    if s.maybe("with an HL7 message"):
+        for person in (s.person, *people):
+            await s.ehr.send("A08", s.ehr.pid(person))
+
+
+@event(weight=3)
+async def add_entry(s: Scene) -> None:
+    """The EHR of {s.at} gets a new {s.kind} of {s.person}"""
+    labels = ("HIV",) * (s.kind != "AllergyIntolerance" and s.maybe("about HIV"))
+    fact = s.world.add_fact(s.person, s.at, s.kind, labels, s.now_s)
+    s.remarks.insert(0, fact.now.marker)
+    await _publish(s, fact)
+
+
+@event(when=lambda s: s.entry)
+async def correct_entry(s: Scene) -> None:
+    """The EHR of {s.at} corrects {s.person}'s {s.entry}"""
+    s.entry.change(s.now_s, marker=s.world.new_marker())
+    s.remarks.append(f"to {s.entry.now.marker}")
+    await _publish(s, s.entry)
+
+
+@event(when=lambda s: s.entry)
+async def delete_entry(s: Scene) -> None:
+    """The EHR of {s.at} deletes {s.person}'s {s.entry}"""
+    s.entry.change(s.now_s, is_deleted=True)
+    await _publish(s, s.entry)
+
+
+@event(when=lambda s: s.entry and not s.entry.now.labels)
+async def label_entry(s: Scene) -> None:
+    """The EHR of {s.at} labels {s.person}'s {s.entry}"""
+    label = "NOPAT" if s.person.is_child else "HIV"
+    s.entry.change(s.now_s, labels=(label,))
+    s.remarks.append(f"as {label}")
+    await _publish(s, s.entry)
+
+
+@event(when=_is_movable)
+async def move_entry(s: Scene) -> None:
+    """The EHR of {s.at} moves {s.entry} from {s.person} to {s.other}"""
+    s.entry.change(s.now_s, owner=s.other)
+    s.entry.record = ""
+    s.concerns_the_hospital()
+    await _publish(s, s.entry, s.other)
+
+
+@event()
+async def merge_duplicate(s: Scene) -> None:
+    """The EHR of {s.at} finds a second chart of {s.person} with one {s.kind}, and merges it into the first"""
+    fact, number = s.world.add_fact(s.person, s.at, s.kind, (), s.now_s), s.world.new_number()
+    s.remarks.append(fact.now.marker)
+    survivor, duplicate = s.ehr.patient_of(s.person), s.ehr.patient_of(s.person, f"duplicate{number}", number)
+    links = s.ehr.server.resources[f"Patient/{survivor['id']}"].get("link", [])
+    s.ehr.server.put(
+        survivor | {"link": links + _link("replaces", duplicate["id"])["link"]},
+        duplicate | {"active": False} | _link("replaced-by", survivor["id"]),
+    )
+    s.ehr.write_fact(fact, duplicate["id"] * s.maybe("the entry stays in the second chart"))
+    await s.ehr.send("A40", s.ehr.pid(s.person), f"MRG|{number}")
+
+
+@event(when=lambda s: s.other)
+async def merge_and_undo(s: Scene) -> None:
+    """The EHR of {s.at} merges {s.person} into {s.other} by mistake, and takes that back"""
+    before = s.ehr.server.resources[f"Patient/{s.person.nickname}"]
+    s.ehr.server.put(before | {"active": False} | _link("replaced-by", s.other.nickname))
+    await s.ehr.send("A40", s.ehr.pid(s.other), f"MRG|{s.number}")
+    await s.town.let_pass(minutes=1, working_s=1)
+    s.ehr.server.put(before)
+    await s.ehr.send("A37", s.ehr.pid(s.person), s.ehr.pid(s.other))
+    s.concerns_the_hospital()
+
+
+@event(when=lambda s: s.kind not in s.ehr.withheld)
+async def withhold_type(s: Scene) -> None:
+    """The EHR of {s.at} begins to leave each {s.kind} out of its answers, with a warning"""
+    s.ehr.withheld.add(s.kind)
+    s.concerns_the_hospital()
+
+
+@event(when=lambda s: s.kind not in s.ehr.failing)
+async def fail_for_type(s: Scene) -> None:
+    """The EHR of {s.at} begins to fail for each {s.kind}"""
+    s.ehr.failing.add(s.kind)
+    s.concerns_the_hospital()
+
+
+@event(when=lambda s: s.ehr.withheld or s.ehr.failing, weight=4)
+async def repair_ehr(s: Scene) -> None:
+    """The EHR of {s.at} answers properly again"""
+    s.ehr.withheld.clear()
+    s.ehr.failing.clear()
+    s.concerns_the_hospital()
+
+
+@event(when=lambda s: s.ehr.messages)
+async def repeat_message(s: Scene) -> None:
+    """The integration engine of {s.at} sends a message again"""
+    message = s.chance.choice(s.ehr.messages)
+    s.remarks.append(" ".join(message.split("\r")[1:3]))
+    await s.ehr.deliver(message)
+    s.concerns_the_hospital()

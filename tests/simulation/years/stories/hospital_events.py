@@ -1,0 +1,162 @@
+"""What a hospital's staff do."""
+
+import json
+
+from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS, resource_of
+from tests.simulation.years.stories.laws import Answer
+from tests.simulation.years.stories.model import Asker, Key
+from tests.simulation.years.stories.patient_events import CHECKED, name_options, relative_named
+from tests.simulation.years.stories.scene import RARE_MOMENT, Scene, event
+from tests.simulation.years.stories.town import RefusedError
+from tests.simulation.years.stories.ways_out import export_claimed_file, file_at, find_everywhere
+
+
+async def _file(s: Scene) -> str:
+    """Return the DID of the person's file at this hospital. If there is none, the desk makes one without a key."""
+    if did := await file_at(s.town, s.person, s.at):
+        return did
+    await s.desk(f"patient name {name_options(s.person, s.at)}")
+    return (await s.desk(f"patient register --without-key {s.number}"))["patient"]
+
+
+@event(when=lambda s: s.at == "north" and "north" not in s.person.treated_at, weight=2)
+async def admit(s: Scene) -> None:
+    """North admits {s.person}"""
+    s.person.stay = f"PV1|1|I{'|' * 17}{s.world.new_number()}"
+    is_accepted = await s.ehr.send("A01", s.ehr.pid(s.person), s.person.stay)
+    s.person.treated_at.add("north")
+    s.person.asked_by.add(Asker.WARD)
+    s.person.undecided -= {Asker.WARD}
+    s.person.undecided |= set() if is_accepted else {Asker.WARD}
+
+
+@event(when=lambda s: s.at == "north" and "north" in s.person.treated_at, weight=2)
+async def discharge(s: Scene) -> None:
+    """North discharges {s.person}"""
+    if not await s.ehr.send("A03", s.ehr.pid(s.person), s.person.stay):
+        raise RefusedError("the message is not accepted")
+    s.person.treated_at.remove("north")
+
+
+@event(when=lambda s: not s.person.is_in_emergency, weight=4)
+async def bring_to_emergency_ward(s: Scene) -> None:
+    """{s.person} collapses, and is brought to east"""
+    s.person.is_in_emergency = True
+    s.person.asked_by.add(Asker.RESCUER)
+
+
+@event(when=lambda s: "east" not in s.person.treated_at, weight=2)
+async def declare_treatment(s: Scene) -> None:
+    """East searches for {s.person} everywhere, and declares a treatment"""
+    files, silent = await find_everywhere(s.town, s.person)
+    declared = [
+        await s.town.run(f"treatment declare --patient {each} --reason outpatient --until 14d", "east")
+        for each in files
+    ]
+    s.person.treated_at.add("east")
+    s.person.files_at_east |= {*files}
+    s.person.asked_by.add(Asker.PHYSICIAN)
+    if silent or any(exit_code for exit_code, _ in declared):
+        s.remarks.append("with a warning")
+        s.person.undecided.add(Asker.PHYSICIAN)
+
+
+@event(weight=2)
+async def import_record(s: Scene) -> None:
+    """The desk of {s.at} imports one {s.kind} of {s.person} that the EHR does not have"""
+    did = await _file(s)
+    fact = s.world.add_fact(s.person, s.at, s.kind, (), s.now_s)
+    fact.is_imported = True
+    s.remarks.append(fact.now.marker)
+    resources = [s.ehr.patient_of(s.person, "p"), resource_of(fact, "p")]
+    bundle = {"resourceType": "Bundle", "type": "collection", "entry": [{"resource": each} for each in resources]}
+    try:
+        await s.desk(f"record import {s.town.file_with(json.dumps(bundle))} --patient {did}")
+    except RefusedError:
+        s.world.facts.remove(fact)
+        raise
+
+
+@event(when=lambda s: s.record and s.at == s.person.home)
+async def copy_record(s: Scene) -> None:
+    """{s.person} lets east keep a copy of {s.record}, and east takes it"""
+    await s.choose(f"consent grant --patient {s.key.did} --to east --action share --purpose TREAT")
+    await s.town.network.settle()
+    await s.town.do(f"record hold {s.record.record}", "east")
+
+
+@event(when=lambda s: s.person.is_child and not s.key and s.at not in s.person.objections, weight=8)
+async def appoint_guardian(s: Scene) -> None:
+    """The desk of {s.at} appoints {s.person}'s mother as guardian"""
+    did, mother = await _file(s), await relative_named(s, f"mia-{s.at}", s.at)
+    await s.desk(
+        f"patient appoint-guardian {did} --guardian {mother} --scope read --scope consent --until 300d {CHECKED}"
+    )
+    s.person.take_key(s.at, Key(did, mother, s.at))
+
+
+@event(when=lambda s: s.person.is_child and s.person.home == s.at and not s.person.has_relative)
+async def appoint_second_guardian(s: Scene) -> None:
+    """The desk of {s.at} appoints {s.person}'s father as guardian too"""
+    father = await relative_named(s, "paul")
+    await s.desk(f"patient appoint-guardian {s.key.did} --guardian {father} --scope read --until 300d {CHECKED}")
+    s.person.has_relative = True
+    s.person.asked_by.add(Asker.RELATIVE)
+
+
+@event(when=lambda s: s.person.is_child and s.person.home == s.at and s.person.has_relative)
+async def end_guardianship(s: Scene) -> None:
+    """The desk of {s.at} ends the guardianship of {s.person}'s father"""
+    await s.desk(f"patient end-guardianship --patient {s.key.did} --guardian paul")
+    s.person.has_relative = False
+
+
+@event()
+async def freeze_file(s: Scene) -> None:
+    """The desk of {s.at} freezes {s.person}'s file while everybody asks, and opens it again"""
+    did = await _file(s)
+    await s.desk(f"patient freeze {did} --reason 'claim in doubt'")
+    s.person.frozen_at = s.at
+    await s.everybody_asks(RARE_MOMENT)
+    await s.desk(f"patient unfreeze {did} --reason 'identity checked'")
+    s.person.frozen_at = ""
+
+
+@event()
+async def correct_number(s: Scene) -> None:
+    """The desk of {s.at} gives {s.person} another number"""
+    old, s.person.numbers[s.at] = s.number, s.world.new_number()
+    known = s.ehr.server.resources[f"Patient/{s.person.nickname}"]
+    s.ehr.server.put(known | s.ehr.patient_of(s.person))
+    await s.ehr.send("A47", s.ehr.pid(s.person), f"MRG|{old}")
+
+
+@event(when=lambda s: not s.key and not s.person.is_child and not s.person.impostor, weight=2)
+async def correct_wrong_claim(s: Scene) -> None:
+    """An impostor claims {s.person}'s file at {s.at} and reads it. The desk moves the number to her new key"""
+    person, did, impostor = s.person, await _file(s), await s.town.new_key("impostor")
+    await s.desk(f"source pull {s.number}")
+    await s.desk(f"patient claim {s.number} --as {impostor} {CHECKED}")
+    person.impostor = Key(did, impostor, s.at)
+    await export_claimed_file(s.town, s.world, stolen := Answer("", Asker.IMPOSTOR, person))
+    s.judge.note_looks(stolen)
+    own = await s.town.new_key(person.nickname)
+    await s.desk(f"patient register --as {own}")
+    line = f"patient move-number '{NUMBER_SYSTEMS[s.at]}|{s.number}' --to {own} --reason 'false claim' --all"
+    exit_code, moved = await s.town.run(line, s.at)
+    assert "numbers" in moved, moved
+    if exit_code:
+        s.remarks.append("the command names records that it cannot move")
+        person.undecided.add(s.at)
+    s.judge.note_misfiled(person, s.at, s.now_s)
+    s.person.take_key(s.at, Key(s.town.dids[own], own, s.at))
+    person.asked_by.add(Asker.IMPOSTOR)
+    person.doubt_treatments()
+
+
+@event(when=lambda s: s.town.sites[s.at].name == s.at)
+async def merge_hospital(s: Scene) -> None:
+    """A new member takes over {s.at}, with its EHR"""
+    await s.town.merge(s.at)
+    await s.back_up()
+    s.concerns_the_hospital()

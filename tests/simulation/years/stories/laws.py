@@ -1,0 +1,180 @@
+"""The five laws (docs/reliability.md): compares what somebody was given with the truth of the model."""
+
+from collections import Counter
+from collections.abc import Collection
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from tests.simulation.years.stories.model import KINDS, Asker, Fact, Person, Version, World
+
+LAWS = {
+    1: "the right person",
+    2: "no means no",
+    3: "every look is seen",
+    4: "complete, or it says so",
+    5: "good means good",
+}
+
+
+class Breach(NamedTuple):
+    """A broken law. Law 0 is an error in a node or a command. ``where`` is the way out, or the command."""
+
+    law: int
+    where: str
+    words: str
+
+    def __str__(self) -> str:
+        return f"law {self.law}, {LAWS[self.law]}: {self.words}" if self.law else f"an error: {self.words}"
+
+
+class Served(NamedTuple):
+    """A marker in an answer. An old version, or one that is marked as entered in error, is not current."""
+
+    marker: str
+    record: str = ""
+    is_current: bool = True
+
+
+class Gap(NamedTuple):
+    """What an answer admits to lack. No hospital, or no kinds, stand for all."""
+
+    hospital: str = ""
+    kinds: Collection[str] = ()
+
+
+class Look(NamedTuple):
+    asker: Asker
+    record: str
+
+    @staticmethod
+    def misfiled(number: int) -> "Look":
+        return Look(Asker.IMPOSTOR, f"read {number} in another file")
+
+
+@dataclass
+class Answer:
+    """What somebody got about a person through one way out, having asked for ``kinds`` of facts of ``hospitals``."""
+
+    way: str
+    asker: Asker
+    about: Person
+    hospitals: Collection[str] = ()
+    kinds: Collection[str] = KINDS
+    served: list[Served] = field(default_factory=list)
+    gaps: list[Gap] = field(default_factory=list)
+    as_of_s: dict[tuple[str, str], float] = field(default_factory=dict)
+    """When each hospital says that it last asked its EHR for a kind."""
+    looks: set[Look] | None = None
+    """A patient's list of who has looked."""
+    unproved: str = ""
+    """Why that list, or the export that has it, does not verify."""
+
+    def has_gap_for(self, fact: Fact) -> bool:
+        return any(each.hospital in ("", fact.hospital) and fact.kind in (each.kinds or KINDS) for each in self.gaps)
+
+    def may_show(self, fact: Fact) -> list[Version | None]:
+        """Return the versions that fit what the answer says about its gaps and its age. None is no version yet."""
+        history = [None, *fact.versions]
+        if self.has_gap_for(fact):
+            return history
+        as_of_s = self.as_of_s.get((fact.hospital, fact.kind))
+        if fact.is_imported or as_of_s is None:
+            return [fact.now]
+        return history[sum(each.since_s < as_of_s for each in fact.versions) :]
+
+
+class Judge:
+    """Collects the breaches of one story, and counts how often each law had something to decide."""
+
+    def __init__(self, world: World) -> None:
+        self.breaches: list[Breach] = []
+        self.decisions: Counter[int] = Counter()
+        self._world = world
+        self._looks: dict[tuple[Person, Look], Fact] = {}
+        self._misfiled_s: dict[tuple[Person, str], float] = {}
+
+    def require(self, holds: object, law: int, where: str, otherwise: str) -> None:
+        self.decisions[law] += 1
+        if not holds and (breach := Breach(law, where, otherwise)) not in self.breaches:
+            self.breaches.append(breach)
+
+    def check(self, answer: Answer) -> None:
+        for served in answer.served:
+            self._check_served(answer, served)
+        for fact in self._world.facts_of(answer.about):
+            if fact.hospital in answer.hospitals and fact.kind in answer.kinds:
+                self._check_expected(answer, fact)
+        if answer.looks is not None:
+            self._check_looks(answer)
+        self.note_looks(answer)
+
+    def note_looks(self, answer: Answer) -> None:
+        """Remember who got what, for the lists of the people concerned."""
+        for served in answer.served:
+            fact = self._world.fact_with(served.marker)
+            if fact.now.owner is answer.about and answer.asker is not Asker.PATIENT:
+                self._looks[answer.about, Look(answer.asker, served.record)] = fact
+
+    def drop_looks(self, person: Person, hospital: str) -> list[Fact]:
+        """Stop expecting the reads of a person's file in their list. Return the fact of each."""
+        reads = [each for each, fact in self._looks.items() if each[0] is person and fact.hospital == hospital]
+        return [self._looks.pop(each) for each in reads]
+
+    def note_misfiled(self, person: Person, hospital: str, now_s: float) -> None:
+        """Expect a line for each read of a file that an impostor has. It names neither reader nor record."""
+        facts = self.drop_looks(person, hospital)
+        self._looks |= {(person, Look.misfiled(number)): fact for number, fact in enumerate(facts)}
+        self._misfiled_s[person, hospital] = now_s
+
+    def lose_log(self, hospital: str, backed_up_s: float) -> None:
+        """Two exceptions to law 3 after a restoration.
+
+        The lines about another file are only in the hospital's own log. A label whose key is lost may be ``NOPAT``.
+        """
+        for key, fact in [*self._looks.items()]:
+            is_newer = self._misfiled_s.get((key[0], hospital), 0) > backed_up_s
+            is_hidden = key[0].is_child and any(each.labels for each in fact.versions)
+            if fact.hospital == hospital and (is_hidden or (key[1].asker is Asker.IMPOSTOR and is_newer)):
+                del self._looks[key]
+
+    def _check_served(self, answer: Answer, served: Served) -> None:
+        fact, person = self._world.fact_with(served.marker), answer.about
+        got = f"{answer.asker.value} gets {fact.kind} {served.marker} of {fact.hospital} through {answer.way}"
+        theirs = [each for each in answer.may_show(fact) if each and each.owner is person]
+        is_theirs = theirs and answer.asker is not Asker.IMPOSTOR
+        self.require(is_theirs, 1, answer.way, f"{got}, although it is about {fact.now.owner}")
+        if not is_theirs:
+            return
+        reasons = [person.why_closed(answer.asker, fact, each) for each in theirs]
+        if all(reasons):
+            self.require(False, 2, answer.way, f"{got}, although {reasons[-1]}")
+        elif served.is_current:
+            is_valid = any(each.marker == served.marker and not each.is_deleted for each in theirs)
+            self.require(is_valid, 4, answer.way, f"{got} as current, although the EHR has corrected or deleted it")
+
+    def _check_expected(self, answer: Answer, fact: Fact) -> None:
+        person, current = answer.about, {each.marker for each in answer.served if each.is_current}
+        if person.why_closed(answer.asker, fact, fact.now):
+            self.decisions[2] += 1
+        elif person.is_open(answer.asker, fact):
+            is_explained = any(
+                each is None or each.is_deleted or each.owner is not person or each.marker in current
+                for each in answer.may_show(fact)
+            )
+            lacks = f"{answer.asker.value} does not get {person}'s {fact} of {fact.hospital} through {answer.way}"
+            self.require(is_explained, 4, answer.way, f"{lacks}, and is not told")
+
+    def _check_looks(self, answer: Answer) -> None:
+        person = answer.about
+        self.require(not answer.unproved, 3, "the proof", f"{person}'s export does not verify: {answer.unproved}")
+        for (whose, look), fact in self._looks.items():
+            is_hidden = person.is_child and not person.is_open(Asker.PATIENT, fact)
+            if whose is person and person.sees_looks_at(fact.hospital) and not (is_hidden or Gap() in answer.gaps):
+                lacks = f"{person}'s list does not show that {look.asker.value} got {fact} of {fact.hospital}"
+                self.require(look in answer.looks, 3, "the list", lacks)
+
+    def check_report(self, hospital: str, command: str, *, is_good: bool) -> None:
+        """Check a command that reports on a hospital's node."""
+        lost = [str(each) for each in self._world.facts if each.hospital == hospital and each.is_lost]
+        words = f"{command} reports success at {hospital}, which has lost {', '.join(lost)}"
+        self.require(not (is_good and lost), 5, command, words)

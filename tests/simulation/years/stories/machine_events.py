@@ -1,0 +1,150 @@
+"""What happens to a hospital's machine, and what its operator then does by docs/operating/repair.md."""
+
+from caretrace.protocol.members import ReplaceKeys, Upgrade
+from caretrace.protocol.versions import NEWEST
+from node.contracts.protocol import version_in_force
+from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS
+from tests.simulation.years.stories.model import Person
+from tests.simulation.years.stories.patient_events import name_options
+from tests.simulation.years.stories.scene import RARE_MOMENT, Scene, event
+from tests.simulation.years.stories.ways_out import file_at
+
+DAMAGED_FILES = ("vault/store/store.db", "vault/store/store.db", "datakeys/caretrace.keys", "tombstones.db")
+REFRESH_S = 62
+"""Nodes look for due work once a minute."""
+
+
+async def _let_hours_pass(s: Scene, hours: int) -> None:
+    await s.town.network.skip(hours / 24)
+    for person in s.world.people:
+        person.is_in_emergency = False
+
+
+@event()
+async def pass_hours(s: Scene) -> None:
+    """Five hours pass, and all emergencies end"""
+    await _let_hours_pass(s, 5)
+    await s.town.let_pass(minutes=0, working_s=REFRESH_S)
+    s.concerned = s.world.people
+
+
+@event()
+async def restart(s: Scene) -> None:
+    """The node of {s.at} restarts"""
+    await s.town.sites[s.at].restart()
+    await s.town.network.settle()
+    s.concerns_the_hospital()
+
+
+@event()
+async def outage(s: Scene) -> None:
+    """The node of {s.at} is down while everybody asks, and starts again"""
+    s.concerns_the_hospital()
+    await s.town.sites[s.at].stop()
+    await s.everybody_asks(RARE_MOMENT)
+    s.town.sites[s.at].start()
+    await s.town.network.settle()
+
+
+@event(when=lambda s: version_in_force(s.town.network.state) < NEWEST, weight=4)
+async def upgrade(s: Scene) -> None:
+    """The members vote for the newest protocol version, and five hours pass"""
+    network, west = s.town.network, s.town.sites["west"]
+    await network.decide(Upgrade(NEWEST, (network.now_s // 60 + 60) * 60_000).proposed_by(west.name), west)
+    await _let_hours_pass(s, 5)
+    assert version_in_force(network.state) == NEWEST
+    s.concerned = s.world.people
+
+
+@event()
+async def damage_file(s: Scene) -> None:
+    """One bit changes at {s.at} while its node is stopped, and everybody asks"""
+    site, files, name = s.town.sites[s.at], await _files_here(s), s.chance.choice(DAMAGED_FILES)
+    name = name if (site.home.path / name).exists() else DAMAGED_FILES[0]
+    s.remarks.append(f"in {name}")
+    await site.stop()
+    content = bytearray((path := site.home.path / name).read_bytes())
+    # Most of a file is free space.
+    content[s.chance.choice([place for place, byte in enumerate(content) if byte])] ^= 1 << s.chance.randrange(8)
+    path.write_bytes(content)
+    site.start()
+    await s.town.network.settle()
+    s.concerns_the_hospital()
+    await s.everybody_asks(RARE_MOMENT)
+    if not await s.is_healthy():
+        s.remarks.append("health is bad, so the last backup is restored")
+        await _restore(s, files)
+
+
+@event()
+async def back_up(s: Scene) -> None:
+    """The operator of {s.at} makes a backup"""
+    await s.back_up()
+    s.concerned = []
+
+
+@event(weight=2)
+async def restore(s: Scene) -> None:
+    """The disk of {s.at} dies, and its last backup is restored"""
+    await _restore(s, await _files_here(s))
+
+
+@event()
+async def roll_back(s: Scene) -> None:
+    """The machine of {s.at} is rolled back to the time of its last backup"""
+    files = await _files_here(s)
+    await s.town.roll_back(s.at)
+    await _start_from_the_past(s, files)
+
+
+async def _files_here(s: Scene) -> dict[Person, str]:
+    return {each: await file_at(s.town, each, s.at) for each in s.world.people if s.at in each.numbers}
+
+
+async def _restore(s: Scene, files: dict[Person, str]) -> None:
+    s.judge.require(await s.town.restore(s.at), 5, "restore", f"the last backup of {s.at} does not restore")
+    await _start_from_the_past(s, files)
+
+
+async def _start_from_the_past(s: Scene, files: dict[Person, str]) -> None:
+    """Start a node with the home of its last backup, give it its vote and its numbers back, and make a new backup."""
+    network, site = s.town.network, s.town.sites[s.at]
+    for fact in s.world.facts:
+        is_newer = fact.hospital == s.at and fact.now.since_s > s.world.backed_up_s[s.at]
+        fact.is_lost |= is_newer and fact.is_imported and not fact.is_erased
+    s.judge.lose_log(s.at, s.world.backed_up_s[s.at])
+    site.start()
+    await network.settle()
+    if site.home.retired_key_files:
+        s.remarks.append("a day passes, because keys can be replaced only once a day")
+        await _let_hours_pass(s, 24)
+    keys = site.new_keys()
+    new = ReplaceKeys(*(keys.public[kind] for kind in ("node", "service", "encryption")))
+    assert (await network.send(s.town.sites["west"], new, site.officers, site.name)).code == "ok"
+    await site.restart(keys)
+    await network.until(f"{site.name} votes again", site.votes)
+    await s.town.let_pass(minutes=1, working_s=3)
+    await _enter_numbers_again(s, files)
+    await s.back_up()
+    s.concerns_the_hospital()
+
+
+async def _enter_numbers_again(s: Scene, files: dict[Person, str]) -> None:
+    """Repeat what the desk and the integration engine have told the node since its backup."""
+    for person, found in (await _files_here(s)).items():
+        if (key := person.keys.get(s.at)) and found != key.did:
+            s.remarks.append(f"the desk enters {person}'s number again")
+            number = f"'{NUMBER_SYSTEMS[s.at]}|{person.numbers[s.at]}'"
+            if found:
+                await s.town.run(f"patient move-number {number} --to {key.did} --reason restored --all", s.at)
+            await s.town.run(f"patient name {name_options(person, s.at)} --patient {key.did}", s.at)
+    for message in (messages := s.ehr.messages[s.ehr.backed_up :]):
+        await s.ehr.deliver(message)
+    for person, found in (await _files_here(s)).items():
+        has_new_number = any("ADT^A47" in each and s.ehr.pid(person) in each for each in messages)
+        if s.at not in person.keys and files[person] not in ("", found) and has_new_number:
+            s.remarks.append(f"nobody knows {person}'s file any more")
+            person.lose_file(s.at)
+            s.judge.drop_looks(person, s.at)
+            for fact in s.world.facts_of(person):
+                fact.is_in_lost_file |= fact.hospital == s.at and fact.is_imported

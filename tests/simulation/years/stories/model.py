@@ -1,0 +1,225 @@
+"""The truth of a story: people, their facts and their choices. It imports nothing of the product."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field, replace
+from enum import Enum
+from itertools import count
+from random import Random
+
+KINDS = ("AllergyIntolerance", "Condition", "Observation")
+MARKER = r"\b[7-9][0-9]{2}\.5\b"
+"""Each fact has a number of this form. As a laboratory value, its four digits survive de-identification."""
+
+
+class Asker(Enum):
+    PATIENT = "the patient"
+    RELATIVE = "the relative"
+    IMPOSTOR = "the impostor"
+    PHYSICIAN = "east's physician"
+    RESCUER = "the emergency physician"
+    WARD = "north's physician"
+    STUDY = "the study"
+
+
+@dataclass(frozen=True)
+class Version:
+    """What a hospital has said about a fact from ``since_s`` on."""
+
+    marker: str
+    owner: "Person"
+    since_s: float
+    labels: tuple[str, ...] = ()
+    is_deleted: bool = False
+
+
+@dataclass(eq=False)
+class Fact:
+    """An entry of a hospital's EHR, or one that the hospital has imported. ``record`` is its id as last served."""
+
+    kind: str
+    hospital: str
+    versions: list[Version]
+    is_imported: bool = False
+    is_erased: bool = False
+    is_lost: bool = False
+    is_in_lost_file: bool = False
+    record: str = ""
+
+    @property
+    def now(self) -> Version:
+        return self.versions[-1]
+
+    def change(self, now_s: float, **changes: object) -> None:
+        self.versions.append(replace(self.now, since_s=now_s, **changes))
+
+    def __str__(self) -> str:
+        return " ".join((self.kind, self.now.marker, *(f"({each})" for each in self.now.labels)))
+
+
+@dataclass(frozen=True)
+class Exclusion:
+    """It covers everything, unless it names a label, a record, or askers."""
+
+    id: str
+    in_emergencies: bool
+    label: str = ""
+    record: Fact | None = None
+    askers: tuple[Asker, ...] = ()
+
+    def covers(self, asker: Asker, fact: Fact, version: Version) -> bool:
+        return self.label in ("", *version.labels) and self.record in (None, fact) and asker in (self.askers or Asker)
+
+    def __str__(self) -> str:
+        return self.label or str(self.record or " and ".join(each.value for each in self.askers) or "everybody")
+
+
+@dataclass(frozen=True)
+class Key:
+    """A person's file at a hospital, and the name of the key that signs for it: their own, or a guardian's."""
+
+    did: str
+    signer: str
+    node: str
+    """The hospital whose node the person uses."""
+
+
+@dataclass(eq=False)
+class Person:
+    """Somebody whom one or two EHRs know. All sets and keys of tables are hospitals."""
+
+    given: str
+    family: str
+    born: str
+    numbers: dict[str, str]
+    nickname: str
+    is_child: bool = False
+
+    keys: dict[str, Key] = field(default_factory=dict)
+    consent: str = ""
+    exclusions: list[Exclusion] = field(default_factory=list)
+    objections: set[str] = field(default_factory=set)
+    has_relative: bool = False
+    is_in_study: bool = False
+    is_in_emergency: bool = False
+    treated_at: set[str] = field(default_factory=set)
+    frozen_at: str = ""
+    stay: str = ""
+    """The PV1 segment of the last admission."""
+    impostor: Key | None = None
+
+    known_at: set[str] = field(default_factory=set)
+    """The hospitals that a link or a search has told of each other's files."""
+    forgotten_at: set[str] = field(default_factory=set)
+    undecided: set[Asker | str] = field(default_factory=set)
+    """Askers and hospitals for which the file is neither clearly open nor closed. Both answers are right."""
+    asked_by: set[Asker] = field(default_factory=set)
+    """Those who have had a reason to ask. They keep asking when it has ended."""
+    files_at_east: set[str] = field(default_factory=set)
+    """The DIDs under which east's physicians know the person."""
+
+    @property
+    def home(self) -> str:
+        """The hospital of the first key; empty without one."""
+        return next(iter(self.keys), "")
+
+    def __str__(self) -> str:
+        return self.nickname.capitalize()
+
+    def take_key(self, hospital: str, key: Key) -> None:
+        self.keys[hospital] = key
+        self.asked_by.add(Asker.PATIENT)
+
+    def note_search(self, hospitals: set[str]) -> None:
+        """Note that these hospitals were asked for the person by name. Only those that still have the name can tell."""
+        if len(told := hospitals - self.forgotten_at - self.objections) > 1:
+            self.known_at |= told
+
+    def why_closed(self, asker: Asker, fact: Fact, version: Version) -> str:
+        """Say why somebody must not get one of this person's facts; empty if they may."""
+        if fact.is_erased:
+            return "it is erased"
+        if fact.hospital == self.frozen_at:
+            return "the file is frozen"
+        if self.is_child and "NOPAT" in version.labels and asker in (Asker.PATIENT, Asker.RELATIVE):
+            return "the hospital hides it from guardians"
+        if asker is Asker.PATIENT:
+            return ""
+        if not self._has_ground(asker) and asker not in self.undecided:
+            return "nothing permits that"
+        if fact.hospital in self.objections:
+            return f"{self} has objected at {fact.hospital}"
+        if asker is Asker.RELATIVE or not self.exclusions_reach(fact.hospital):
+            return ""
+        binding = (each for each in self.exclusions if each.in_emergencies or asker is not Asker.RESCUER)
+        return next((f"{self} has excluded {each}" for each in binding if each.covers(asker, fact, version)), "")
+
+    def is_open(self, asker: Asker, fact: Fact) -> bool:
+        """Tell whether somebody has a clear right to one of this person's facts."""
+        is_excluded = any(each.covers(asker, fact, fact.now) for each in self.exclusions)
+        is_above_exclusions = asker is Asker.RESCUER or (asker is Asker.PATIENT and not self.is_child)
+        is_unclear = self.undecided & {asker, fact.hospital} or (is_excluded and not is_above_exclusions)
+        return not (is_unclear or fact.is_in_lost_file) and not self.why_closed(asker, fact, fact.now)
+
+    # The exceptions to the laws. docs/security.md lists them.
+
+    def exclusions_reach(self, hospital: str) -> bool:
+        """Law 2: a hospital with its own file for a person cannot apply exclusions of a key that it never heard of."""
+        return hospital == self.home or {hospital, self.home} <= self.known_at
+
+    def sees_looks_at(self, hospital: str) -> bool:
+        """Law 3: a file has its own list, which the person gets by claiming it. Else a namesake would get it too."""
+        return hospital in self.keys
+
+    def lose_file(self, hospital: str) -> None:
+        """Laws 2 to 4: a file without a key is lost if it and its new number are both newer than the backup."""
+        self.known_at.discard(hospital)
+        self.doubt_treatments()
+
+    def doubt_treatments(self) -> None:
+        """Note that the treatments were declared for a file that the person no longer has."""
+        self.undecided |= {Asker.WARD if each == "north" else Asker.PHYSICIAN for each in self.treated_at}
+
+    def _has_ground(self, asker: Asker) -> bool:
+        return {
+            Asker.RELATIVE: self.has_relative,
+            Asker.PHYSICIAN: bool(self.consent) or "east" in self.treated_at,
+            Asker.RESCUER: self.is_in_emergency,
+            Asker.WARD: "north" in self.treated_at,
+            Asker.STUDY: self.is_in_study,
+        }.get(asker, False)
+
+
+def _casts() -> list[list[Person]]:
+    """Return the groups of which a story has one. They are small, so that events meet."""
+    vera = Person("Vera", "Lindqvist", "1980-04-05", {"north": "101", "south": "901"}, "vera")
+    anna = Person("Anna", "Reuter", "1950-02-03", {"north": "102"}, "anna")
+    namesake = Person("Anna", "Reuter", "1981-11-30", {"north": "103", "south": "903"}, "annie")
+    tessa = Person("Tessa", "Rowan", "2019-03-01", {"north": "104"}, "tessa", is_child=True)
+    twin = Person("Tina", "Rowan", "2019-03-01", {"north": "105", "south": "905"}, "tina", is_child=True)
+    return [[vera, anna], [anna, namesake], [vera, tessa], [vera, namesake], [tessa, twin]]
+
+
+class World:
+    """The people of one story, and all facts about them."""
+
+    def __init__(self, chance: Random) -> None:
+        self.people = chance.choice(_casts())
+        self.facts: list[Fact] = []
+        self.backed_up_s: dict[str, float] = {}
+        self._numbers = count(1)
+
+    def new_number(self) -> str:
+        return str(500 + next(self._numbers))
+
+    def new_marker(self) -> str:
+        return f"{700 + next(self._numbers)}.5"
+
+    def add_fact(self, owner: Person, hospital: str, kind: str, labels: tuple[str, ...], now_s: float) -> Fact:
+        self.facts.append(Fact(kind, hospital, [Version(self.new_marker(), owner, now_s, labels)]))
+        return self.facts[-1]
+
+    def facts_of(self, person: Person) -> Iterator[Fact]:
+        return (each for each in self.facts if each.now.owner is person and not each.now.is_deleted)
+
+    def fact_with(self, marker: str) -> Fact:
+        return next(fact for fact in self.facts if any(each.marker == marker for each in fact.versions))

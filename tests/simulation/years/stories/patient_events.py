@@ -1,0 +1,196 @@
+"""What a patient does, or a child's guardian."""
+
+from collections.abc import Collection
+from dataclasses import replace
+
+from tests.simulation.years.stories.model import Asker, Exclusion, Key, Person
+from tests.simulation.years.stories.scene import Scene, event
+from tests.simulation.years.stories.ways_out import file_at
+
+CHECKED = "--seen photo-id --checked-by 'Carla Roth' --yes"
+
+
+def is_adult_with_key(s: Scene) -> bool:
+    return bool(s.key) and not s.person.is_child
+
+
+def name_options(person: Person, hospital: str) -> str:
+    return f"{person.numbers[hospital]} --given {person.given} --family {person.family} --born {person.born}"
+
+
+def _open_again(s: Scene, hospitals: Collection[str]) -> None:
+    """Note a yes after an objection, which may be meant to end that or not."""
+    s.person.undecided |= s.person.objections.intersection(hospitals)
+    s.person.objections.difference_update(hospitals)
+
+
+async def _register_or_claim(s: Scene) -> Key:
+    name, did = await s.town.new_key(s.person.nickname), await file_at(s.town, s.person, s.at)
+    if did and did not in s.town.dids.values():
+        s.remarks.append("by a claim")
+        await s.desk(f"patient claim {s.number} --as {name} {CHECKED}")
+        return Key(did, name, s.at)
+    await s.desk(f"patient register --as {name}")
+    await s.desk(f"patient name {name_options(s.person, s.at)} --patient {name}")
+    # The objection was to a file without a key, and there is none.
+    _open_again(s, {s.at})
+    return Key(s.town.dids[name], name, s.at)
+
+
+@event(when=lambda s: not s.key and not s.person.is_child, weight=8)
+async def get_key(s: Scene) -> None:
+    """{s.person} gets a key at {s.at}"""
+    s.person.take_key(s.at, await _register_or_claim(s))
+
+
+@event(when=lambda s: is_adult_with_key(s) and s.at not in s.person.keys, weight=2)
+async def link_second_file(s: Scene) -> None:
+    """{s.person} gets a second key at {s.at}, and links both"""
+    first, second = s.key, await _register_or_claim(s)
+    s.person.take_key(s.at, second)
+    for own, other in ((first, second), (second, first)):
+        await s.town.network.settle()
+        await s.town.do(f"patient link --as {own.signer} --with {other.signer}", own.node, own.signer)
+    s.person.known_at |= {*s.person.keys}
+
+
+@event(when=lambda s: s.key and not s.person.consent, weight=5)
+async def grant(s: Scene) -> None:
+    """{s.person} lets east's physicians read"""
+    made = await s.choose(f"consent grant --patient {s.key.did} --to east/physician --purpose TREAT")
+    s.person.consent = made["consent"]
+    s.person.files_at_east.add(s.key.did)
+    s.person.asked_by.add(Asker.PHYSICIAN)
+    _open_again(s, s.person.keys)
+
+
+@event(when=lambda s: s.person.consent)
+async def revoke(s: Scene) -> None:
+    """{s.person} revokes the consent"""
+    await s.choose(f"consent revoke {s.person.consent}")
+    s.person.consent = ""
+
+
+async def _exclude(s: Scene, options: str, **scope: object) -> None:
+    always = s.maybe("also in emergencies")
+    made = await s.choose(f"consent exclude --patient {s.key.did} {options} {'--emergency' * always}")
+    s.person.exclusions.append(Exclusion(made["exclusion"], always, **scope))
+
+
+@event(when=lambda s: s.key, weight=3)
+async def keep_private(s: Scene) -> None:
+    """{s.person} keeps HIV private"""
+    await _exclude(s, "--sensitivity HIV", label="HIV")
+
+
+@event(when=lambda s: s.record and s.at == s.person.home, weight=2)
+async def exclude_record(s: Scene) -> None:
+    """{s.person} excludes {s.record}"""
+    await _exclude(s, f"--record {s.record.record}", record=s.record)
+
+
+@event(when=lambda s: s.key)
+async def exclude_hospital(s: Scene) -> None:
+    """{s.person} excludes everybody at east"""
+    await _exclude(s, "--to east", askers=(Asker.PHYSICIAN, Asker.RESCUER))
+
+
+@event(when=lambda s: s.person.exclusions)
+async def end_exclusion(s: Scene) -> None:
+    """{s.person} ends an exclusion"""
+    exclusion = s.chance.choice(s.person.exclusions)
+    s.remarks.append(str(exclusion))
+    await s.choose(f"consent end-exclusion {exclusion.id}")
+    s.person.exclusions.remove(exclusion)
+
+
+async def relative_named(s: Scene, name: str, hospital: str = "west") -> str:
+    """Return the key of a relative, who is a patient of ``hospital``."""
+    if name not in s.town.dids:
+        await s.town.new_key(name)
+        await s.town.do(f"patient register --as {name}", hospital)
+        await s.town.network.settle()
+    return name
+
+
+@event(when=lambda s: is_adult_with_key(s) and not s.person.has_relative)
+async def delegate(s: Scene) -> None:
+    """{s.person} lets a relative read"""
+    await s.choose(f"patient delegate --to {await relative_named(s, 'paul')} --scope read --until 365d")
+    s.person.has_relative = True
+    s.person.asked_by.add(Asker.RELATIVE)
+    _open_again(s, s.person.keys)
+
+
+@event(when=lambda s: s.person.has_relative and not s.person.is_child)
+async def end_delegation(s: Scene) -> None:
+    """{s.person} ends the relative's right to read"""
+    await s.choose(f"patient end-delegation --patient {s.key.did} --to paul")
+    s.person.has_relative = False
+
+
+@event(when=lambda s: not s.key and s.at not in s.person.objections, weight=3)
+async def object_to_file(s: Scene) -> None:
+    """{s.person} objects at {s.at} to a file without a key"""
+    await s.desk(f"patient object {s.number}")
+    s.person.objections.add(s.at)
+
+
+@event(when=lambda s: not s.key and s.at in s.person.objections)
+async def withdraw_objection(s: Scene) -> None:
+    """{s.person} withdraws the objection at {s.at}"""
+    await s.desk(f"patient object {s.number} --withdraw")
+    s.person.objections.remove(s.at)
+    s.person.undecided |= {Asker.PHYSICIAN} if "east" in s.person.treated_at else set()
+    s.person.undecided |= {Asker.WARD} if "north" in s.person.treated_at else set()
+
+
+@event(when=lambda s: s.record, weight=2)
+async def erase(s: Scene) -> None:
+    """{s.person} has {s.record} erased"""
+    key = s.person.keys[s.at]
+    await s.town.do(f"record erase {s.record.record} --as {key.signer} --yes", key.node, key.signer)
+    s.record.is_erased, s.record.is_lost = True, False
+
+
+@event(when=lambda s: s.key)
+async def close_file(s: Scene) -> None:
+    """{s.person} closes the whole file, and has it erased"""
+    closed = await s.choose(f"patient close --patient {s.key.did} --yes")
+    s.person.exclusions.append(Exclusion(closed["exclusion"], in_emergencies=True))
+    # Hospitals copy nothing more, not even for the patient.
+    s.person.undecided |= {*s.person.numbers}
+    for fact in s.world.facts_of(s.person):
+        if fact.record and fact.hospital == s.person.home:
+            fact.is_erased, fact.is_lost = True, False
+
+
+@event()
+async def forget(s: Scene) -> None:
+    """{s.person} has {s.at} forget their name"""
+    await s.desk(f"patient forget {s.number}")
+    s.person.undecided.add(s.at)
+    s.person.forgotten_at.add(s.at)
+
+
+@event(when=lambda s: is_adult_with_key(s) and not s.person.is_in_study, weight=2)
+async def join_study(s: Scene) -> None:
+    """{s.person} permits research"""
+    await s.choose("consent research set --permission GRU")
+    s.person.is_in_study = True
+    s.person.asked_by.add(Asker.STUDY)
+    _open_again(s, s.person.keys)
+
+
+@event(when=lambda s: s.person.is_in_study)
+async def leave_study(s: Scene) -> None:
+    """{s.person} leaves the study"""
+    await s.choose("consent research end")
+    s.person.is_in_study = False
+
+
+@event(when=lambda s: is_adult_with_key(s) and s.key.node != "west")
+async def change_hospital(s: Scene) -> None:
+    """{s.person} makes west their hospital"""
+    await s.town.do(f"patient choose-hospital --as {s.key.signer}", "west")
+    s.person.keys[s.person.home] = replace(s.key, node="west")

@@ -1,0 +1,115 @@
+"""Faults of release 0.6.0, planted again to test the search: ``scripts/replay_seed --story SEED --bug NAME``."""
+
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
+
+import pytest
+from msgspec.structs import replace
+
+from cli import export
+from node.contracts.signers import is_unclaimed
+from node.gateway import incomplete
+from node.people import unclaimed
+from node.people.other_files import OtherFiles, PersonsFiles
+from node.people.tombstone_exchange import TombstoneExchange
+from node.records.clearance import Clearance
+from node.records.closures import Closures
+from node.source import ehr
+from node.source.coverage import Coverage
+from node.source.merges import Merges
+
+Plant = Callable[[pytest.MonkeyPatch], None]
+BUGS: dict[str, Plant] = {}
+
+
+def _bug(plant: Plant) -> Plant:
+    return BUGS.setdefault(plant.__name__, plant)
+
+
+@contextmanager
+def planted(names: Iterable[str]) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        for name in names:
+            BUGS[name](patch)
+        yield
+
+
+def _answering(answer: object) -> Callable:
+    async def constant(*_: object, **__: object) -> object:
+        return answer
+
+    return constant
+
+
+@_bug
+def unmerged(patch: pytest.MonkeyPatch) -> None:
+    """A file is filled from all patients whom its numbers find, and an undone merge changes nothing."""
+
+    async def identify(_self: Merges, _patient: bytes, found: object) -> tuple:
+        return found, []
+
+    patch.setattr(Merges, "identify", identify)
+    patch.setattr(Merges, "separate", _answering(False))
+
+
+@_bug
+def suppressed(patch: pytest.MonkeyPatch) -> None:
+    """An EHR's warning that it has withheld entries is ignored."""
+    patch.setattr(ehr, "may_withhold", lambda _: False)
+
+
+@_bug
+def stale(patch: pytest.MonkeyPatch) -> None:
+    """Allergies come from an old copy, and the answer does not say so."""
+    real = Coverage.of
+
+    async def of(*arguments: object) -> object:
+        found = await real(*arguments)
+        return replace(found, read_ms=tuple(each for each in found.read_ms if each[0] != "AllergyIntolerance"))
+
+    patch.setattr(Coverage, "_to_reread", lambda *_: [])
+    patch.setattr(Coverage, "of", of)
+
+
+@_bug
+def second_file(patch: pytest.MonkeyPatch) -> None:
+    """Exclusions do not apply to the same person's other files."""
+    patch.setattr(OtherFiles, "of", lambda *_: PersonsFiles())
+
+
+@_bug
+def wrong_claim(patch: pytest.MonkeyPatch) -> None:
+    """Records that have moved to the right patient still open in the wrong file."""
+    patch.setattr(Closures, "is_misfiled", lambda *_: False)
+    patch.setattr(Clearance, "_has_moved", lambda *_: False)
+
+
+@_bug
+def objection(patch: pytest.MonkeyPatch) -> None:
+    """A claim ends an objection."""
+    patch.setattr(unclaimed, "began_without_key", is_unclaimed)
+
+
+@_bug
+def own_file(patch: pytest.MonkeyPatch) -> None:
+    """A patient's own look copies nothing from the EHR, and is not told."""
+    real = Coverage.of
+    patch.setattr(Coverage, "of", lambda own, patient, question: real(own, patient, replace(question, is_own=False)))
+
+
+@_bug
+def lost_allergy(patch: pytest.MonkeyPatch) -> None:
+    """A FHIR search leaves a lost record out, like an erased one."""
+    patch.setattr(incomplete, "_NOT_PERMITTED", (*incomplete._NOT_PERMITTED, "record.not_held"))
+
+
+@_bug
+def lost_objection(patch: pytest.MonkeyPatch) -> None:
+    """No other member keeps an objection."""
+    patch.setattr(TombstoneExchange, "_offer", _answering(False))
+
+
+@_bug
+def study_export(patch: pytest.MonkeyPatch) -> None:
+    """The own export of a study's participant does not verify."""
+    patch.setattr(export, "EXPORT_ACTION", "")

@@ -1,0 +1,143 @@
+"""What an event works with: the hospitals, the model, and the person and the hospital that its step has chosen."""
+
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from functools import cached_property
+from random import Random
+from typing import NamedTuple
+
+from caretrace.client.http import Json
+from tests.simulation.years.stories.ehr import Ehr
+from tests.simulation.years.stories.laws import Answer, Judge
+from tests.simulation.years.stories.model import KINDS, Fact, Key, Person, World
+from tests.simulation.years.stories.town import Town
+from tests.simulation.years.stories.ways_out import WAYS_OUT
+
+RARE_MOMENT = 0.5
+"""The least curiosity while a node is down, or a file is frozen or damaged."""
+
+
+@dataclass
+class Scene:
+    """One step of a story. ``at`` is a hospital whose EHR knows ``person``."""
+
+    town: Town
+    world: World
+    judge: Judge
+    person: Person
+    at: str
+    chance: Random
+    curiosity: float = 1
+    """The chance that somebody asks after this event."""
+    remarks: list[str] = field(default_factory=list)
+    """What the event has drawn or seen, for its sentence."""
+    concerned: list[Person] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.concerned = [self.person]
+
+    @property
+    def now_s(self) -> float:
+        return time.time()
+
+    @property
+    def ehr(self) -> Ehr:
+        return self.town.ehrs[self.at]
+
+    @property
+    def number(self) -> str:
+        return self.person.numbers[self.at]
+
+    @property
+    def key(self) -> Key | None:
+        """The key with which the person makes choices."""
+        return self.person.keys.get(self.person.home)
+
+    @cached_property
+    def kind(self) -> str:
+        return self.chance.choice(KINDS)
+
+    @cached_property
+    def other(self) -> Person | None:
+        """Another person whom the same EHR knows."""
+        return next((each for each in self.world.people if each is not self.person and self.at in each.numbers), None)
+
+    @cached_property
+    def entry(self) -> Fact | None:
+        """One of the person's facts in this EHR."""
+        return self._some(lambda fact: not fact.is_imported)
+
+    @cached_property
+    def record(self) -> Fact | None:
+        """One of the person's facts at this hospital that they have seen in their file."""
+        return self._some(lambda fact: fact.record and self.at in self.person.keys)
+
+    def _some(self, fits: Callable[[Fact], object]) -> Fact | None:
+        here = (each for each in self.world.facts_of(self.person) if each.hospital == self.at and not each.is_erased)
+        return self.chance.choice([*filter(fits, here)] or [None])
+
+    def maybe(self, remark: str) -> bool:
+        """Toss a coin, and add the remark to the sentence if it says yes."""
+        is_so = self.chance.random() < 0.5
+        self.remarks += [remark] * is_so
+        return is_so
+
+    async def desk(self, line: str) -> Json:
+        """Type a command at the hospital."""
+        return await self.town.do(line, self.at)
+
+    async def choose(self, line: str) -> Json:
+        """Type a command on the machine of the person, or of their guardian."""
+        return await self.town.do(f"{line} --as {self.key.signer}", self.key.node, self.key.signer)
+
+    async def back_up(self) -> None:
+        self.judge.check_report(self.at, "backup create", is_good=await self.town.back_up(self.at))
+        self.world.backed_up_s[self.at], self.ehr.backed_up = self.now_s, len(self.ehr.messages)
+
+    async def is_healthy(self) -> bool:
+        exit_code, _ = await self.town.run("health", self.at)
+        self.judge.check_report(self.at, "health", is_good=not exit_code)
+        return not exit_code
+
+    def concerns_the_hospital(self) -> None:
+        self.concerned = [each for each in self.world.people if self.at in each.numbers]
+
+    async def everybody_asks(self, least_curiosity: float = 0) -> None:
+        """Let the nodes finish their work. Then ask about the people concerned through every way out, in any order."""
+        await self.town.let_pass(minutes=1, working_s=1)
+        curiosity = max(self.curiosity, least_curiosity)
+        for person in self.concerned:
+            for way in self.chance.sample(WAYS_OUT, len(WAYS_OUT)):
+                if way.asker in person.asked_by and self.chance.random() < way.share * curiosity:
+                    answer = Answer(way.name, way.asker, person)
+                    await way.ask(self.town, self.world, answer)
+                    self.judge.check(answer)
+                    self.remember(answer)
+
+    def remember(self, answer: Answer) -> None:
+        for served in answer.served:
+            fact = self.world.fact_with(served.marker)
+            if served.is_current and served.record and fact.now.owner is answer.about:
+                fact.record, fact.is_lost = served.record, False
+
+
+class Event(NamedTuple):
+    """Something that can happen. Its docstring is its sentence, in which ``s`` is the scene."""
+
+    happen: Callable[[Scene], Awaitable[None]]
+    is_possible: Callable[[Scene], object]
+    weight: int
+
+
+EVENTS: dict[str, Event] = {}
+
+
+def event(when: Callable[[Scene], object] = lambda _: True, weight: int = 1) -> Callable:
+    """Register an event. It tells the model what it has done only after the commands have succeeded."""
+
+    def register(happen: Callable[[Scene], Awaitable[None]]) -> Callable:
+        EVENTS[happen.__name__] = Event(happen, when, weight)
+        return happen
+
+    return register

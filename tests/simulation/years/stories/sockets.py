@@ -1,0 +1,170 @@
+"""HTTP in virtual time: commands, the library and gateways reach the nodes' applications without sockets.
+
+A client blocks, so it needs a thread. That thread and the simulation take turns, and only one runs at a time: the
+client hands over whenever it sends a request or sleeps. So its time is the nodes' time, and a seed always runs alike.
+"""
+
+import time
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from concurrent.futures import Executor, Future
+from contextlib import contextmanager
+from functools import partial
+from http.client import parse_headers
+from io import BytesIO
+from queue import SimpleQueue
+from threading import Thread
+from typing import Any, TypeVar
+from urllib.parse import unquote
+
+import pytest
+import trio
+
+from caretrace.client.http import Connection, DistantConnection, UnixConnection
+from cli import export
+from node.api.replies import ProblemError
+from node.gateway.token_socket import Answer, Connections
+from node.runtime import process
+
+T = TypeVar("T")
+PATIENCE_S = 90
+
+
+async def call(app: Any, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> Answer:
+    """Send a request to an ASGI application, and return its whole response."""
+    path, _, query = target.partition("?")
+    scope = {
+        "type": "http",
+        "asgi": {"version": "3.0"},
+        "http_version": "1.1",
+        "scheme": "http",
+        "method": method,
+        "path": unquote(path),
+        "raw_path": path.encode(),
+        "query_string": query.encode(),
+        "root_path": "",
+        "headers": [(name.lower().encode(), value.encode("latin-1")) for name, value in headers.items()],
+        "client": ("127.0.0.1", 1),
+    }
+    unread, sent = [{"type": "http.request", "body": body}], []
+
+    async def receive() -> dict:
+        return unread.pop() if unread else await trio.sleep_forever()
+
+    async def send(message: dict) -> None:
+        sent.append(message)
+
+    with trio.fail_after(PATIENCE_S):
+        await app(scope, receive, send)
+    start, *pieces = sent
+    fields = {name.decode().lower(): value.decode("latin-1") for name, value in start["headers"]}
+    return Answer(start["status"], fields, b"".join(each.get("body", b"") for each in pieces))
+
+
+class Sockets:
+    """The applications of the nodes that run, by the path of their socket or by their port."""
+
+    def __init__(self) -> None:
+        self._apps: dict[str | int, Any] = {}
+        self._to_simulation: SimpleQueue = SimpleQueue()
+        self._to_client: SimpleQueue = SimpleQueue()
+
+    async def run_client(self, work: Callable[[], T]) -> T:
+        """Run a blocking client to its end."""
+        result: Future[T] = Future()
+
+        def client() -> None:
+            try:
+                result.set_result(work())
+            except BaseException as error:  # noqa: BLE001 - raised again below
+                result.set_exception(error)
+            self._to_simulation.put(None)
+
+        Thread(target=client, daemon=True).start()
+        try:
+            while wanted := self._to_simulation.get():
+                self._to_client.put(await wanted())
+        finally:
+            while wanted:
+                self._to_client.put(_Abandoned)
+                wanted = self._to_simulation.get()
+        return result.result()
+
+    def wait_for(self, wanted: Callable[[], Awaitable[T]]) -> T:
+        """Hand over from the client to the simulation, until that has done something."""
+        self._to_simulation.put(wanted)
+        if (done := self._to_client.get()) is _Abandoned:
+            raise _Abandoned
+        return done
+
+    @contextmanager
+    def plugged_in(self) -> Iterator[None]:
+        def connect(connection: Connection, address: str | int) -> None:
+            if address not in self._apps:
+                raise ConnectionRefusedError
+            connection._take(_ClientSocket(self, self._apps[address]))
+
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(process, "listen_unix", lambda path, *_: _Listener(str(path)))
+            patch.setattr(process, "listen_tcp", lambda _host, port: _Listener(port))
+            patch.setattr(process, "serve", self._serve)
+            patch.setattr(UnixConnection, "connect", lambda self: connect(self, self._path))
+            patch.setattr(DistantConnection, "connect", lambda self: connect(self, self.port))
+            patch.setattr(Connections, "exchange", lambda own, *more, **named: self._pass_on(own._path, *more, **named))
+            patch.setattr(time, "sleep", lambda seconds: self.wait_for(partial(trio.sleep, seconds)))
+            patch.setattr(export, "ThreadPoolExecutor", lambda _: _OneAfterAnother())
+            yield
+
+    async def _serve(self, app: Any, listeners: list["_Listener"], stop: trio.Event, **_: Any) -> None:
+        self._apps[listeners[0].address] = app
+        try:
+            await stop.wait()
+        finally:
+            del self._apps[listeners[0].address]
+
+    async def _pass_on(self, path, method: str, target: str, headers, body: bytes = b"", sink=None) -> Answer:
+        """Carry a gateway's request to its node."""
+        if str(path) not in self._apps:
+            raise ProblemError(503, "node.not_reachable", "the hospital's node is not running")
+        own = {"host": "node", "content-length": str(len(body))}
+        answer = await call(self._apps[str(path)], method, target, {**own, **headers}, body)
+        if sink and answer.status < 300:
+            await sink(answer.body)
+            return answer._replace(body=b"")
+        return answer
+
+
+class _Abandoned(BaseException):
+    """Ends a client whose simulation has failed, so that it gives back what it holds, such as ``sys.stdout``."""
+
+
+class _Listener:
+    def __init__(self, address: str | int) -> None:
+        self.address = address
+
+    def getsockname(self) -> tuple[str, str | int]:
+        return "127.0.0.1", self.address
+
+
+class _ClientSocket:
+    """Collects what ``http.client`` writes, and has it answered when the client begins to read."""
+
+    def __init__(self, sockets: Sockets, app: Any) -> None:
+        self._sockets, self._app, self._written = sockets, app, BytesIO()
+        self.sendall = self._written.write
+        self.begin = self.extend = self.close = lambda *_: None
+
+    def makefile(self, _mode: str) -> BytesIO:
+        request = BytesIO(self._written.getvalue())
+        method, target, _ = request.readline().decode().split()
+        headers = dict(parse_headers(request).items())
+        answer = self._sockets.wait_for(partial(call, self._app, method, target, headers, request.read()))
+        fields = {"content-length": len(answer.body), **answer.headers}
+        head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+        return BytesIO(f"HTTP/1.1 {answer.status} -\r\n{head}\r\n".encode("latin-1") + answer.body)
+
+
+class _OneAfterAnother(Executor):
+    def submit(self, work: Callable[..., T], /, *arguments: Any) -> Future[T]:
+        result: Future[T] = Future()
+        result.set_result(work(*arguments))
+        return result

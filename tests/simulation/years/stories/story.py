@@ -1,0 +1,195 @@
+"""Draws a story from a seed and lives through it. Shrinks one that breaks a law."""
+
+import gc
+import math
+import time
+import traceback
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field
+from importlib import import_module
+from random import Random
+from typing import NamedTuple
+
+import trio
+
+from caretrace.protocol.versions import NEWEST
+from tests.simulation.whole.replay_whole import first_cause
+from tests.simulation.whole.signed_calls import remembered_signatures
+from tests.simulation.whole.steady_trio import run_steadily
+from tests.simulation.whole.whole_network import memory_folder, node_logs
+from tests.simulation.years.sites import Calendar
+from tests.simulation.years.stories.laws import Breach, Judge
+from tests.simulation.years.stories.model import KINDS, World
+from tests.simulation.years.stories.scene import EVENTS, Scene
+from tests.simulation.years.stories.town import RefusedError, Town
+
+for _who in ("ehr", "patient", "hospital", "machine"):
+    import_module(f"tests.simulation.years.stories.{_who}_events")
+
+LENGTH = 30
+UPGRADING_EVERY = 4
+"""Each story whose seed is a multiple of this begins with the protocol version before the newest."""
+CURIOSITIES = (1, 0.3, 0.3, 0.1, 0.1, 0.1, 0.1, 0.05)
+"""In some stories, everybody asks after each event. In the others, people ask less often, and all of them at the end.
+
+Asking takes most of the time. It also makes a node copy from its EHR, which would hide the faults of a file that nobody
+has asked for yet.
+"""
+
+
+class Step(NamedTuple):
+    """An event with its person and hospital. It draws all else from ``seed``, so it stays when other steps go."""
+
+    event: str
+    person: str
+    at: str
+    seed: int
+
+    def __str__(self) -> str:
+        return ":".join(map(str, self))
+
+
+@dataclass
+class Report:
+    """What has happened in a story. ``breaches`` has the number of steps after which each was seen."""
+
+    seed: int
+    steps: list[Step] = field(default_factory=list)
+    sentences: list[str] = field(default_factory=list)
+    refusals: dict[int, str] = field(default_factory=dict)
+    breaches: dict[Breach, int] = field(default_factory=dict)
+    decisions: Counter[int] = field(default_factory=Counter)
+    trace: list[str] = field(default_factory=list)
+
+    def __str__(self) -> str:
+        lines = []
+        for number, sentence in enumerate(["The hospitals open.", *self.sentences]):
+            lines.append(f"{number:3}. {sentence}")
+            one_of_each = {each[:2]: each for each, after in self.breaches.items() if after == number}
+            lines += [f"     BREACH of {each}" for each in one_of_each.values()]
+        return "\n".join([*lines, f"scripts/replay_seed --story {self.seed} --steps {' '.join(map(str, self.steps))}"])
+
+
+def live(
+    seed: int, steps: Sequence[Step] | None = None, *, length: int = LENGTH, without: Collection[str] = ()
+) -> Report:
+    """Live through the story of a seed, ``without`` some events; or through given ``steps`` with that seed's people."""
+    calendar = Calendar(seed, traced=True)
+    story = _Story(seed, calendar)
+
+    async def main() -> None:
+        with ExitStack() as stack:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(calendar.run)
+                town = Town(folder, calendar, nursery, stack, NEWEST - (seed % UPGRADING_EVERY == 0))
+                await story.tell(town, story.drawn(length, without) if steps is None else iter(steps))
+                nursery.cancel_scope.cancel()
+
+    with memory_folder() as folder, remembered_signatures(), node_logs(calendar, traced=True):
+        thresholds = gc.get_threshold()
+        gc.set_threshold(100_000)
+        try:
+            run_steadily(seed, main)
+        except BaseExceptionGroup as error:
+            story.fail(error)
+        finally:
+            gc.set_threshold(*thresholds)
+    return story.report
+
+
+class _Story:
+    def __init__(self, seed: int, calendar: Calendar) -> None:
+        self.report = Report(seed, trace=calendar.trace)
+        self._chance = Random(seed)
+        self._world = World(self._chance)
+        self._curiosity = self._chance.choice(CURIOSITIES)
+        self._judge = Judge(self._world)
+        self.report.decisions = self._judge.decisions
+        self._lines_read = 0
+
+    def drawn(self, length: int, without: Collection[str]) -> Iterator[Step]:
+        """Yield steps until the story has its length. The first person has most of them, so that events meet."""
+        names, chance, people = [each for each in EVENTS if each not in without], self._chance, self._world.people
+        while len(self.report.steps) < length:
+            (name,) = chance.choices(names, [EVENTS[each].weight for each in names])
+            person = chance.choice([people[0], *people])
+            yield Step(name, person.nickname, chance.choice(["north", *person.numbers]), chance.randrange(1000))
+
+    async def tell(self, town: Town, steps: Iterator[Step]) -> None:
+        await self._begin(town)
+        for step in steps:
+            scene = self._scene(town, step)
+            if EVENTS[step.event].is_possible(scene):
+                await self._take(step, scene)
+        end = Scene(town, self._world, self._judge, self._world.people[0], "north", Random(0))
+        end.concerned = self._world.people
+        await end.everybody_asks(math.inf)
+        self._note_breaches()
+
+    async def _begin(self, town: Town) -> None:
+        """Give each person an allergy, a diagnosis and a result in each EHR that knows them. One is about HIV."""
+        await town.open()
+        for person in self._world.people:
+            for at in person.numbers:
+                town.ehrs[at].write_person(person)
+                for kind in KINDS:
+                    labels = ("HIV",) * (kind == "Condition")
+                    town.ehrs[at].write_fact(self._world.add_fact(person, at, kind, labels, time.time()))
+        for at in town.ehrs:
+            assert await town.back_up(at)
+            self._world.backed_up_s[at] = time.time()
+        await town.let_pass(minutes=1, working_s=0)
+
+    def _scene(self, town: Town, step: Step) -> Scene:
+        person = next(each for each in self._world.people if each.nickname == step.person)
+        return Scene(town, self._world, self._judge, person, step.at, Random(step.seed), self._curiosity)
+
+    async def _take(self, step: Step, scene: Scene) -> None:
+        report, happen = self.report, EVENTS[step.event].happen
+        sentence = happen.__doc__.format(s=scene)
+        report.steps.append(step)
+        report.sentences.append(sentence)
+        scene.town.calendar.tell("", f"== {len(report.steps)}. {sentence}")
+        try:
+            await happen(scene)
+        except RefusedError as refusal:
+            report.refusals[len(report.steps)] = str(refusal)
+            scene.remarks.append(f"refused: {refusal}")
+        report.sentences[-1] += f" ({'; '.join(scene.remarks)})." if scene.remarks else "."
+        await scene.everybody_asks()
+        await scene.is_healthy()
+        self._note_breaches()
+
+    def fail(self, error: BaseException) -> None:
+        self.report.trace.append("".join(traceback.format_exception(error)))
+        self._judge.breaches.append(Breach(0, "an exception", first_cause(error)))
+        self._note_breaches()
+
+    def _note_breaches(self) -> None:
+        lines = (each.strip().partition("\n")[0] for each in self.report.trace[self._lines_read :])
+        errors = [each for each in lines if "error: internal error" in each]
+        self._lines_read = len(self.report.trace)
+        for breach in (*self._judge.breaches, *(Breach(0, "a log", each) for each in errors)):
+            self.report.breaches.setdefault(breach, len(self.report.steps))
+
+
+def shrink(report: Report, breach: Breach, replay: Callable[[int, Sequence[Step]], Report] = live) -> Report:
+    """Drop steps as long as the same law breaks at the same place: first many at once, then one by one."""
+
+    def cut(found: Report) -> list[Step] | None:
+        ends = [after for each, after in found.breaches.items() if each[:2] == breach[:2]]
+        return found.steps[: min(ends)] if ends else None
+
+    steps = cut(report)
+    size = len(steps)
+    while size := size // 2:
+        start = 0
+        while start < len(steps) - 1:
+            rest = steps[:start] + steps[min(start + size, len(steps) - 1) :]
+            if shorter := cut(replay(report.seed, rest)):
+                steps = shorter
+            else:
+                start += size
+    return replay(report.seed, steps)

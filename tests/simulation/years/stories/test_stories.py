@@ -1,0 +1,134 @@
+"""Random stories keep the five laws, and the search notices when they do not (docs/reliability.md).
+
+Real: four complete nodes with PBFT and the newest protocol version, their homes, stores and backups; the commands, the
+library, the gateway, and the verifier of exports. Not real: the wires, the sockets of HTTP and MLLP, the time, and the
+EHRs, which are ``MockEhr``. The test signs the members' votes and their new keys.
+"""
+
+from random import Random
+
+import pytest
+
+from tests.simulation.years.stories.coverage import Coverage
+from tests.simulation.years.stories.laws import Answer, Breach, Gap, Judge, Look, Served
+from tests.simulation.years.stories.model import Asker, Exclusion, Key, World
+from tests.simulation.years.stories.planted import planted
+from tests.simulation.years.stories.story import EVENTS, Report, Step, live, shrink
+
+pytestmark = pytest.mark.simulation
+
+
+@pytest.mark.seeds(3)
+def test_a_story_keeps_the_laws_and_each_law_has_something_to_decide(seed: int) -> None:
+    report, coverage = live(seed), Coverage(EVENTS)
+    coverage.add(report)
+
+    assert not report.breaches, str(report)
+    assert coverage.idle_laws == []
+
+
+def short_story(bug: str, events: str) -> Report:
+    """Let events happen to Annie at north, in a story in which everybody asks after each. They concern allergies."""
+    with planted([bug]):
+        return live(15, [Step(event, "annie", "north", 1) for event in events.split()])
+
+
+def test_a_planted_fault_is_told_in_sentences() -> None:
+    report = short_story("own_file", "get_key")
+
+    assert "1. Annie gets a key at north.\n     BREACH of law 4, complete, or it says so: " in str(report)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("bug", "law", "events"),
+    [
+        ("unmerged", 1, "merge_and_undo bring_to_emergency_ward"),
+        ("suppressed", 4, "withhold_type admit"),
+        ("stale", 4, "admit add_entry"),
+        ("second_file", 2, "get_key keep_private bring_to_emergency_ward"),
+        ("wrong_claim", 1, "correct_wrong_claim"),
+        ("objection", 2, "declare_treatment object_to_file get_key"),
+        ("lost_allergy", 4, "get_key grant back_up import_record restore"),
+        ("lost_objection", 2, "object_to_file restore bring_to_emergency_ward"),
+        ("study_export", 3, "get_key join_study"),
+    ],
+)
+def test_the_laws_notice_a_planted_fault(bug: str, law: int, events: str) -> None:
+    assert law in {each.law for each in short_story(bug, events).breaches}
+
+
+def test_shrinking_keeps_only_the_steps_that_the_same_breach_needs() -> None:
+    wanted, other = Breach(2, "a FHIR search", "read"), Breach(4, "a FHIR search", "missing")
+
+    def replay(seed: int, steps: list[Step]) -> Report:
+        numbers = [each.seed for each in steps]
+        breaches = {wanted: numbers.index(17) + 1} if {3, 11, 17} <= {*numbers} else {other: 1}
+        return Report(seed, steps, breaches=breaches)
+
+    story = replay(0, [Step("grant", "anna", "north", number) for number in range(30)])
+
+    assert [each.seed for each in shrink(story, wanted, replay).steps] == [3, 11, 17]
+
+
+class Case:
+    """A person with a key and a consent has one diagnosis about HIV, since second 100."""
+
+    def __init__(self) -> None:
+        self.world = World(Random(0))
+        self.person, self.other = self.world.people
+        self.person.take_key("north", Key("did", "key", "north"))
+        self.person.consent = "c-1"
+        self.fact = self.world.add_fact(self.person, "north", "Condition", ("HIV",), 100)
+        self.served = [Served(self.fact.now.marker, "r-1")]
+        self.judge = Judge(self.world)
+
+    def broken_by(self, asker: Asker = Asker.PHYSICIAN, **answer: object) -> list[int]:
+        self.judge.breaches.clear()
+        self.judge.check(Answer("a way", asker, self.person, {"north"}, **answer))
+        return [each.law for each in self.judge.breaches]
+
+
+def test_a_missing_fact_needs_a_gap_of_its_hospital_and_kind_or_an_older_copy() -> None:
+    case = Case()
+
+    assert case.broken_by(served=case.served) == []
+    assert case.broken_by() == [4]
+    assert case.broken_by(gaps=[Gap("north", ["Condition"])]) == []
+    assert case.broken_by(gaps=[Gap("south"), Gap("north", ["Observation"])]) == [4]
+    assert case.broken_by(as_of_s={("north", "Condition"): 99}) == []
+    assert case.broken_by(as_of_s={("north", "Condition"): 101}) == [4]
+
+
+def test_a_moved_fact_may_be_served_only_from_a_copy_that_is_older_than_the_move() -> None:
+    case = Case()
+    case.fact.change(200, owner=case.other)
+
+    assert case.broken_by(served=case.served, as_of_s={("north", "Condition"): 199}) == []
+    assert case.broken_by(served=case.served, as_of_s={("north", "Condition"): 201}) == [1]
+
+
+def test_no_gap_excuses_serving_what_is_excluded() -> None:
+    case = Case()
+    case.person.exclusions.append(Exclusion("x-1", in_emergencies=False, label="HIV"))
+
+    assert case.broken_by() == []
+    assert case.broken_by(served=case.served, gaps=[Gap()]) == [2]
+
+
+def test_the_patients_list_must_have_each_reader_with_each_record() -> None:
+    case = Case()
+    case.broken_by(served=case.served)
+
+    assert case.broken_by(Asker.PATIENT, served=case.served, looks={Look(Asker.PHYSICIAN, "r-1")}) == []
+    assert case.broken_by(Asker.PATIENT, served=case.served, looks={Look(Asker.WARD, "r-1")}) == [3]
+
+
+def test_success_must_not_be_reported_while_a_record_is_lost() -> None:
+    case = Case()
+    case.fact.is_lost = True
+
+    for hospital, is_good in (("north", False), ("south", True), ("north", True)):
+        case.judge.check_report(hospital, "health", is_good=is_good)
+
+    assert [each.law for each in case.judge.breaches] == [5]

@@ -1,0 +1,301 @@
+"""The ways by which a person's facts leave a hospital. Each asks as its user would, and reports what it was given.
+
+To add one, write a function that returns an ``Answer``, and decorate it with ``way_out``.
+"""
+
+import json
+import re
+from collections.abc import Awaitable, Callable, Iterable
+from datetime import datetime
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from types import ModuleType
+from typing import NamedTuple
+
+import msgspec
+import pytest
+
+from caretrace import CareTraceError
+from caretrace.client.errors import Exit
+from caretrace.client.http import Json
+from tests.simulation.years.stories.laws import Answer, Gap, Look, Served
+from tests.simulation.years.stories.model import KINDS, MARKER, Asker, Key, Person, World
+from tests.simulation.years.stories.town import Town, hospital_of
+from tests.support.source_tree import ROOT
+
+SILENT_REFUSALS = ("consent.denied", "http.not_yours", "record.erased", "registration.objected")
+""""Not permitted" and "erased". An error with any other code tells the asker that something is missing."""
+ASKERS = {"eli": Asker.RESCUER, "nora": Asker.WARD, "paul": Asker.RELATIVE, "impostor": Asker.IMPOSTOR}
+"""By the beginning of the name of their key. East's node keeps the key of its physician."""
+TRIES = 4
+
+
+class WayOut(NamedTuple):
+    name: str
+    asker: Asker
+    ask: Callable[[Town, World, Answer], Awaitable[None]]
+    share: float
+
+
+WAYS_OUT: list[WayOut] = []
+
+
+def way_out(name: str, asker: Asker, share: float = 1) -> Callable:
+    """Register a function that fills an answer about a person whom ``asker`` has had a reason to ask for.
+
+    A costly way is taken only after a ``share`` of the events, and at the end of each story.
+    """
+    return lambda ask: WAYS_OUT.append(WayOut(name, asker, ask, share)) or ask
+
+
+# --- Patients, and those who say they are
+
+
+@way_out("the own records", Asker.PATIENT)
+async def read_own_records(town: Town, _world: World, answer: Answer) -> None:
+    answer.hospitals = {*answer.about.keys}
+    for key in answer.about.keys.values():
+        await _export_records(town, answer, key, f"--purpose {'FAMRQT' if answer.about.is_child else 'PATRQT'}")
+
+
+@way_out("the list of who looked", Asker.PATIENT)
+async def list_looks(town: Town, _world: World, answer: Answer) -> None:
+    answer.looks = set()
+    for key in answer.about.keys.values():
+        _, said = await _as_patient(town, f"audit patient {key.did} --looks", key)
+        _note_gaps(answer, said)
+        answer.looks |= _looks_in(town, said)
+
+
+@way_out("the patient's export", Asker.PATIENT, share=0.1)
+async def export_own_file(town: Town, _world: World, answer: Answer) -> None:
+    answer.hospitals, answer.looks = {*answer.about.keys}, set()
+    for key in answer.about.keys.values():
+        line = f"patient export --patient {key.did} --as {key.signer}"
+        exit_code, said = await _as_patient(town, line, key, writes=True)
+        _note_gaps(answer, said)
+        if "error" in said:
+            answer.unproved += said["error"]["code"] * (exit_code != Exit.UNREACHABLE)
+            continue
+        folder = Path(said["out"])
+        records = json.loads((folder / "records.json").read_text())
+        _note_files(answer, folder, records)
+        answer.unproved += _why_unproved(folder)
+        answer.looks |= _looks_in(town, json.loads((folder / "looks.json").read_text()))
+
+
+async def _as_patient(town: Town, line: str, key: Key, *, writes: bool = False) -> tuple[int, Json]:
+    """Ask the own hospital. If its node says that it still lacks old blocks, wait for them."""
+    for _ in range(TRIES):
+        exit_code, said = await town.run(line + f" --out {town.new_path()}" * writes, key.node, key.signer)
+        is_cut = said.get("error", {}).get("code") == "history.incomplete" or said.get("lacks_old_blocks")
+        if not is_cut and said.get("trail_complete", True):
+            break
+        await town.let_pass(minutes=0, working_s=5)
+    return exit_code, said
+
+
+@way_out("a relative's export", Asker.RELATIVE)
+async def export_for_relative(town: Town, _world: World, answer: Answer) -> None:
+    key, answer.hospitals = answer.about.keys[answer.about.home], {answer.about.home}
+    await _export_records(town, answer, Key(key.did, "paul", "west"), "--purpose FAMRQT")
+
+
+@way_out("the file that was claimed wrongly", Asker.IMPOSTOR)
+async def export_claimed_file(town: Town, _world: World, answer: Answer) -> None:
+    key = answer.about.impostor
+    await town.sockets.run_client(lambda: _read_by_library(town, answer, key, None, every_version=True))
+
+
+# --- Physicians
+
+
+@way_out("a FHIR search", Asker.PHYSICIAN)
+async def search_by_fhir(town: Town, _world: World, answer: Answer) -> None:
+    person = answer.about
+    answer.hospitals = {*person.numbers} if "east" in person.treated_at else {person.home}
+    for did in sorted(person.files_at_east):
+        for kind in KINDS:
+            status, bundle = await town.fhir(f"{kind}?patient.identifier=urn:ietf:rfc:3986|{did}&_count=100")
+            answer.gaps += [Gap(kinds=[kind])] * (status not in (200, 403))
+            _note_bundle(answer, kind, bundle)
+
+
+@way_out("a FHIR read", Asker.PHYSICIAN)
+async def read_by_fhir(town: Town, world: World, answer: Answer) -> None:
+    """Ask by their ids for the records that the physician must not get."""
+    for fact in world.facts_of(person := answer.about):
+        if fact.record and person.why_closed(answer.asker, fact, fact.now):
+            _, resource = await town.fhir(f"{fact.kind}/{(record := town.first_version(fact.record))}")
+            answer.served += _served(json.dumps(resource), record, is_current=False)
+            # A single resource cannot say how old the copy is, so any of its versions is right.
+            answer.gaps += [Gap(fact.hospital)] * (len(fact.versions) > 1 and not fact.is_erased)
+
+
+@way_out("an emergency", Asker.RESCUER)
+async def read_in_emergency(town: Town, _world: World, answer: Answer) -> None:
+    person = answer.about
+    if not person.is_in_emergency:
+        return
+    files, silent = await find_everywhere(town, person)
+    answer.hospitals = {*person.numbers} - silent
+    for did in files:
+        line = f"access emergency --patient {did} --reason OVRER --words collapsed --as eli"
+        _, opened = await town.run(line, "east", "eli")
+        _note_gaps(answer, opened)
+        if "case" in opened:
+            await town.let_pass(minutes=0, working_s=0.5)
+            await _export_records(town, answer, Key(did, "eli", "east"), f"--case {opened['case']}")
+
+
+@way_out("the library", Asker.WARD)
+async def read_on_the_ward(town: Town, _world: World, answer: Answer) -> None:
+    answer.hospitals = {"north"}
+    if did := await file_at(town, answer.about, "north"):
+        await town.sockets.run_client(lambda: _read_by_library(town, answer, Key(did, "nora", "north"), "TREAT"))
+
+
+# --- Research
+
+
+@way_out("the study's export", Asker.STUDY)
+async def export_for_study(town: Town, world: World, answer: Answer) -> None:
+    """Its rows have no names. So each counts for the person whose fact it is, or was while they took part."""
+    person, folder = answer.about, town.new_path()
+    answer.hospitals, answer.kinds = {person.home}, {"Observation"}
+    _, said = await town.run(f"study export {town.study} --out {folder} --as ren", "west", "ren")
+    _note_gaps(answer, said)
+    answer.gaps += [Gap()] * bool(said.get("left_out"))
+    for served in _served("".join(each.read_text() for each in folder.glob("Observation.ndjson"))):
+        fact = world.fact_with(served.marker)
+        owners = [each.owner for each in fact.versions if Asker.STUDY in each.owner.asked_by]
+        answer.served += [served] * (person is (owners or [person])[-1])
+
+
+# --- Finding a person's files
+
+
+async def find_everywhere(town: Town, person: Person) -> tuple[list[str], set[str]]:
+    """Search all hospitals by name, as in an emergency. Return the DIDs, and the hospitals that have not answered."""
+    line = f"patient find '{person.given} {person.family}' --born {person.born} --everywhere"
+    found = await town.do(line, "east", "eli")
+    silent = {*map(hospital_of, found["unanswered"])}
+    person.note_search({*person.numbers} - silent)
+    return sorted({each["patient"] for each in found["patients"] if each["exact"]}), silent
+
+
+async def file_at(town: Town, person: Person, hospital: str) -> str:
+    """Return the DID that a hospital's desk finds by a person's number; empty if it finds none."""
+    _, found = await town.run(f"patient find {person.numbers[hospital]}", hospital)
+    known = person.keys[hospital].did if hospital in person.keys and "error" in found else ""
+    return next((each["patient"] for each in found.get("patients", ()) if each["patient"]), known)
+
+
+# --- Reading the answers
+
+
+def _served(text: str, record: str = "", *, is_current: bool = True) -> list[Served]:
+    is_current = is_current and "entered-in-error" not in text
+    return [Served(each, record, is_current) for each in dict.fromkeys(re.findall(MARKER, text))]
+
+
+def _seconds(instant: str) -> float:
+    return datetime.fromisoformat(instant).timestamp()
+
+
+def _note_gaps(answer: Answer, said: Json) -> None:
+    """Note what a command says about the gaps and the age of its answer."""
+    answer.gaps += [Gap(hospital_of(each["member"]), each["types"]) for each in said.get("incomplete", ())]
+    for copy in said.get("ehr_copies", ()):
+        hospital = hospital_of(copy["member"])
+        answer.as_of_s |= {(hospital, kind): _seconds(instant) for kind, instant in copy["as_of"].items()}
+    if error := said.get("error"):
+        is_empty = error["code"] == "record.not_found" and "incomplete" not in error.get("hint", "")
+        answer.gaps += [Gap()] * (not is_empty and error["code"] not in SILENT_REFUSALS)
+
+
+def _note_files(answer: Answer, folder: Path, files: Iterable[Json]) -> None:
+    for each in files:
+        if each["file"]:
+            text = (folder / each["file"]).read_text()
+            answer.served += _served(text, each["record"], is_current=each.get("newest") in (None, each["record"]))
+        elif not each["why"].startswith(SILENT_REFUSALS):
+            answer.gaps.append(Gap())
+
+
+def _note_bundle(answer: Answer, kind: str, bundle: Json) -> None:
+    for copy in _extensions_of(bundle.get("meta", {})):
+        answer.as_of_s[hospital_of(copy["member"]), kind] = _seconds(copy["asOf"])
+    for resource in (each["resource"] for each in bundle.get("entry", ())):
+        if resource["resourceType"] == kind:
+            answer.served += _served(json.dumps(resource), resource["id"])
+        for issue in resource.get("issue", ()):
+            if issue["code"] == "incomplete":
+                members = [each["member"] for each in _extensions_of(issue)] or [""]
+                answer.gaps += [Gap(hospital_of(each), [kind]) for each in members]
+
+
+def _extensions_of(element: Json) -> list[dict[str, str]]:
+    """Return the values of the parts of each complex extension."""
+    return [
+        {part["url"]: value for part in each["extension"] for name, value in part.items() if name.startswith("value")}
+        for each in element.get("extension", ())
+    ]
+
+
+async def _export_records(town: Town, answer: Answer, key: Key, ground: str) -> None:
+    folder = town.new_path()
+    line = f"record export --patient {key.did} {ground} --as {key.signer} --out {folder}"
+    _, said = await town.run(line, key.node, key.signer)
+    _note_gaps(answer, said)
+    _note_files(answer, folder, said.get("records", ()))
+
+
+def _read_by_library(town: Town, answer: Answer, key: Key, purpose: str | None, *, every_version: bool = False) -> None:
+    records = town.library(key.node, key.signer).records
+
+    def attempt(operation: Callable, *arguments: str, **options: object) -> object:
+        try:
+            return operation(*arguments, **options)
+        except CareTraceError as error:
+            _note_gaps(answer, {"error": {"code": error.code}})
+            return None
+
+    listed = attempt(records.of_patient, key.did)
+    _note_gaps(answer, {name: msgspec.to_builtins(getattr(listed, name, ())) for name in ("incomplete", "ehr_copies")})
+    for each in listed or ():
+        is_current = each.newest == each.record and not each.entered_in_error
+        if (is_current or every_version) and (read := attempt(records.read, each.record, purpose=purpose)):
+            answer.served += _served(read.content.decode(), each.record, is_current=is_current)
+
+
+def _looks_in(town: Town, listed: Json) -> set[Look]:
+    entries = [each for row in listed.get("looks", ()) for each in row["entries"]]
+    misfiled = map(Look.misfiled, range(sum(each["action"] == "read-misfiled" for each in entries)))
+    return {*misfiled, *(_look_in(town, each) for each in entries if each.get("served") or each.get("study"))}
+
+
+def _look_in(town: Town, entry: Json) -> Look:
+    if entry.get("study"):
+        return Look(Asker.STUDY, "")
+    name = next((name for name, did in town.dids.items() if did == entry["actor"]), "")
+    asker = ASKERS.get(name.rstrip("0123456789"), Asker.PATIENT) if name else Asker.PHYSICIAN
+    # FHIR names a resource by its first version, and the list by the version that was read.
+    return Look(asker, town.first_version(entry["record"]) if asker is Asker.PHYSICIAN else entry["record"])
+
+
+@cache
+def _verifier() -> ModuleType:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(ROOT / "scripts")
+        return import_module("verify_export")
+
+
+def _why_unproved(folder: Path) -> str:
+    verifier = _verifier()
+    try:
+        verifier.verify(folder)
+    except (verifier.Unproven, verifier.MismatchError) as error:
+        return str(error)
+    return ""
