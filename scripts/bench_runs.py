@@ -16,7 +16,18 @@ from typing import Any
 
 ROOT = Path(__file__).resolve().parent.parent
 FIGURES = ("checks_per_tx", "cpu_ms_per_tx", "check_us", "committed_per_second", "p50", "p99", "disk_bytes_per_tx")
-OF_CASES = ("checks", "cpu_ms", "per_second", "p50_ms", "blocks", "confirmed_after_s", "ratio", "gateway_growth_mib")
+OF_CASES = (
+    "checks",
+    "cpu_ms",
+    "per_second",
+    "p50_ms",
+    "blocks",
+    "confirmed_after_s",
+    "ratio",
+    "search_ratio",
+    "gateway_growth_mib",
+    "seconds",
+)
 THESE_FILES = "this tree"
 
 Run = dict[str, Any]

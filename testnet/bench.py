@@ -44,7 +44,7 @@ from testnet.machine import (
     memory_mib,
     verify_rate,
 )
-from testnet.main_job import CASES, MainJob, report_lines
+from testnet.main_job import CASES, DISTANT, MainJob, report_lines
 from testnet.population import (
     Population,
     add_records,
@@ -323,7 +323,9 @@ def bench(
     """Measure how a test network on this machine reads and files records.
 
     The cases go through the gateways, and count the processor time of all nodes and gateways: bulk and posts file
-    results; read, readers, chart and large read them; history files one for a patient with many records.
+    results; read, readers, chart and large read them; history files one for a patient with many records, and
+    searches for allergies. The case distant reads a chart with round trips of 80 ms, and plain reads from a server that
+    has only SQLite, as a baseline.
 
     The case transactions sends grants and access requests to the nodes. With --seconds, --warm-up, --rate or --signers
     and without --case, only this case runs.
@@ -339,10 +341,12 @@ def bench(
         _tell(f"{node_count} nodes in {place} ({machine.filesystem}, a sync takes {machine.fsync_ms} ms)")
         fields: dict[str, Any] = {"engine": engine, "protocol": protocol, "nodes": node_count, "divergence": None}
         fields["machine"] = {"cpus": machine.cpus, "filesystem": machine.filesystem, "fsync_ms": machine.fsync_ms}
-        if of_records:
-            with network(place / "r", has_gateways=True) as cluster:
-                fields[RECORDS] = MainJob(cluster, history).run(of_records, _tell)
-                fields["divergence"] = _settle([Node(each.name, each.socket, 30.0) for each in cluster.places])
+        for name, is_relayed in (("r", False), ("d", True)):
+            some = [each for each in of_records if (each == DISTANT) == is_relayed]
+            if some and not fields["divergence"]:
+                with network(place / name, has_gateways=True, is_relayed=is_relayed) as cluster:
+                    fields[RECORDS] = fields.get(RECORDS, {}) | MainJob(cluster, history).run(some, _tell)
+                    fields["divergence"] = _settle([Node(each.name, each.socket, 30.0) for each in cluster.places])
         if TRANSACTIONS in cases and not fields["divergence"]:
             with network(place / "t" if of_records else place, has_gateways=False) as cluster:
                 fields |= _measure(cluster, machine, Plan(warm_up_s, seconds, rate, signers))
@@ -360,9 +364,18 @@ def _usual_cases(protocol: int) -> tuple[str, ...]:
 
 @contextmanager
 def _running(
-    folder: Path, *, count: int, engine: EngineName, protocol: int, base_port: int | None, has_gateways: bool
+    folder: Path,
+    *,
+    count: int,
+    engine: EngineName,
+    protocol: int,
+    base_port: int | None,
+    has_gateways: bool,
+    is_relayed: bool = False,
 ) -> Iterator[Cluster]:
-    cluster = open_network(folder, count, engine, base_port, _tell, protocol=protocol, has_gateways=has_gateways)
+    cluster = open_network(
+        folder, count, engine, base_port, _tell, protocol=protocol, has_gateways=has_gateways, is_relayed=is_relayed
+    )
     try:
         yield cluster
     finally:

@@ -8,6 +8,8 @@ import json
 import os
 import random
 import statistics
+import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -24,6 +26,7 @@ from caretrace.client.http import Json, Node
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Grant, Provision
 from node.fhir.elements import URI_SYSTEM
+from node.records.search_index import SearchIndex
 from testnet.cluster import (
     READY_TIMEOUT_S,
     Cluster,
@@ -38,10 +41,13 @@ from testnet.cluster import (
 )
 from testnet.machine import check_seconds, cpu_seconds, memory_mib, process_seconds
 from testnet.population import enrol, post_and_wait, signed
+from testnet.relay import Slowness, Weather, change_weather
 
-Case = Literal["bulk", "large", "read", "readers", "chart", "posts", "history"]
+Case = Literal["bulk", "large", "read", "readers", "chart", "posts", "history", "plain", "distant"]
 CASES: tuple[Case, ...] = get_args(Case)
 """In the order in which they run."""
+DISTANT: Case = "distant"
+"""This case needs a network with a relay, whose costs would change the others."""
 
 PATIENTS = 16
 RESULTS_EACH = 100
@@ -50,6 +56,8 @@ READS, READERS, READS_OF_MANY = 100, 32, 640
 SENDERS, POSTS = 16, 320
 CHART = {"AllergyIntolerance": 10, "MedicationRequest": 80, "Condition": 60, "Observation": 600}
 LARGE_MB = 200
+ROUND_TRIP_MS = 80
+ALLERGIES = 2
 QUIET_S = 1.5
 """A case ends when no block has come for so long."""
 _TIMEOUT_S = 120.0
@@ -206,9 +214,9 @@ class MainJob:
         self._charts = new_charts(self._cluster, PATIENTS)
 
     def run(self, cases: Sequence[Case], tell: Callable[[str], None]) -> dict[str, Figures]:
-        """Return the figures of these cases. ``bulk`` always runs, because it files what the others read."""
-        figures = dict[str, Figures]()
-        for case in (each for each in CASES if each in (*cases, "bulk")):
+        """Return the figures of these cases. ``bulk`` runs with all but ``distant``: it files what they read."""
+        figures, wanted = dict[str, Figures](), {*cases, "bulk"} if {*cases} - {DISTANT} else {*cases}
+        for case in (each for each in CASES if each in wanted):
             tell(f"measuring the case {case}")
             figures[case] = getattr(self, case)()
         return figures
@@ -259,11 +267,22 @@ class MainJob:
 
     def chart(self) -> Figures:
         """Search for all records of a patient: first for the allergies, and then for the other types at once."""
+        return self._chart(lambda: None)
+
+    def distant(self) -> Figures:
+        """Do the same while all hospitals are far from each other."""
+        # The relay delays a packet at both of its ends.
+        far = {each.name: Slowness(ROUND_TRIP_MS // 4, 0, 0, 0) for each in self._cluster.places}
+        figures = self._chart(partial(change_weather, self._cluster, Weather(slow=far)))
+        return figures | {"round_trip_ms": ROUND_TRIP_MS}
+
+    def _chart(self, after_filing: Callable[[], object]) -> Figures:
         (chart,) = new_charts(self._cluster, 1)
         with closing(_laboratory(self._cluster)) as laboratory:
             for kind, count in CHART.items():
                 self._file(laboratory, chart, kind, count)
         login = self._physician(0)
+        after_filing()
 
         def search(kind: str) -> None:
             with closing(FhirClient(login.base, login.token)) as client:
@@ -281,11 +300,14 @@ class MainJob:
         return self._measure(sum(CHART.values()), search_all, is_read=True)
 
     def history(self) -> Figures:
-        """After a restart, file one result for a patient with a long file, and for one with a tenth of it."""
+        """After a restart, file a result and search for allergies: in a long file, and in one with a tenth of it."""
         short, long = new_charts(self._cluster, 2)
         with closing(_laboratory(self._cluster)) as laboratory:
             self._file(laboratory, short, "Observation", self._history // 10)
             self._file(laboratory, long, "Observation", self._history)
+            for chart in (short, long):
+                self._file(laboratory, chart, "AllergyIntolerance", ALLERGIES)
+        time.sleep(2 * SearchIndex.gather_s)
         with uninterrupted():
             stop_node(self._custodian)
             start_node(self._custodian)
@@ -300,7 +322,38 @@ class MainJob:
                 post(chart)
             small, large = (self._measure(1, partial(post, chart)) for chart in (short, long))
         ratio = round(large["cpu_ms"] / small["cpu_ms"], 2)
-        return large | {"records": self._history, "cpu_ms_at_a_tenth": small["cpu_ms"], "ratio": ratio}
+        figures = {"records": self._history, "cpu_ms_at_a_tenth": small["cpu_ms"], "ratio": ratio}
+        return large | figures | {"search_ratio": self._search_ratio(short, long)}
+
+    def _search_ratio(self, short: Chart, long: Chart) -> float:
+        """Return how many times more the first search for allergies costs in the long file."""
+
+        def search(chart: Chart) -> Figures:
+            if (found := client.count(f"/AllergyIntolerance?patient.identifier={chart.did}")) != ALLERGIES:
+                raise _failed(f"a search found {found} of {ALLERGIES} allergies")
+            return {}
+
+        with closing(self._physician(0)) as client:
+            small, large = (self._measure(1, partial(search, chart), is_read=True) for chart in (short, long))
+        return float(round(large["cpu_ms"] / small["cpu_ms"], 2))
+
+    def plain(self) -> Figures:
+        """Let many clients read from a server that has only SQLite. Only its processor time counts."""
+        command = (sys.executable, "-P", "-m", "testnet.plain_server", str(self._cluster.folder / "plain.db"))
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as server:
+            assert server.stdout is not None
+            if not (port := server.stdout.readline().strip()):
+                raise _failed("the plain server has not started")
+            clients = [FhirClient(f"http://127.0.0.1:{port}/fhir", "none") for _ in range(READERS)]
+            resources = (invented("Observation", self._charts[0], number) for number in range(READS_OF_MANY))
+            ids = [clients[0].ask("/Observation", each)["id"] for each in resources]
+
+            def send(client: FhirClient, number: int) -> None:
+                if "valueQuantity" not in client.ask(f"/Observation/{ids[number]}"):
+                    raise _failed("the plain server has answered without a value")
+
+            load = partial(_drive, clients, len(ids), send)
+            return self._measure(len(ids), load, used_s=lambda: {"server": process_seconds(server.pid)})
 
     def large(self) -> Figures:
         """Read a large picture. Its costs are for one megabyte."""
@@ -325,15 +378,23 @@ class MainJob:
 
         return self._measure(LARGE_MB, fetch, is_read=True)
 
-    def _measure(self, count: int, load: Callable[[], Figures], *, is_read: bool = False) -> Figures:
+    def _measure(
+        self,
+        count: int,
+        load: Callable[[], Figures],
+        *,
+        is_read: bool = False,
+        used_s: Callable[[], dict[str, float]] | None = None,
+    ) -> Figures:
         """Run a load, and divide its costs by ``count``. After reads, blocks go on until all are confirmed."""
         check_s, height = check_seconds(), self._node.get("/v1/status", Json)["height"]
-        before, began = self._cpu_seconds(), time.time()
+        used_s = used_s or self._cpu_seconds
+        before, began = used_s(), time.time()
         figures = load()
         ended = time.time()
         status = self._last_block() if is_read else None
         time.sleep(0 if is_read else 0.05)  # The other nodes commit the last block a moment later.
-        used = {name: seconds - before[name] for name, seconds in self._cpu_seconds().items()}
+        used = {name: seconds - before[name] for name, seconds in used_s().items()}
         blocks = (status or self._node.get("/v1/status", Json))["height"] - height
         check_s, each_s = (check_s + check_seconds()) / 2, sum(used.values()) / count
         return figures | {
@@ -392,9 +453,12 @@ def report_lines(figures: dict[str, Figures]) -> list[tuple[str, str]]:
     }
     costs = "{checks} checks, {cpu_ms} ms of processor time, {blocks} blocks; {per_second} a second"
     lines = [(name, costs.format(**figures[case])) for case, name in names.items() if case in figures]
-    others = {
-        "history": ("first result, long file", "{ratio} times the cost at a tenth of its {records} records"),
-        "large": (f"a record of {LARGE_MB} MB", "the gateway grows by {gateway_growth_mib} MiB"),
-        "readers": ("confirmations", "{confirmed_after_s} s after the last read"),
-    }
-    return lines + [(name, text.format(**figures[case])) for case, (name, text) in others.items() if case in figures]
+    others = (
+        ("plain", "a read from plain SQLite", "{checks} checks, {cpu_ms} ms of processor time; {per_second} a second"),
+        ("distant", "a distant chart", "{seconds} s for {count} records, with round trips of {round_trip_ms} ms"),
+        ("history", "first result, long file", "{ratio} times the cost at a tenth of its {records} records"),
+        ("history", "allergies, long file", "{search_ratio} times the cost at a tenth of its {records} records"),
+        ("large", f"a record of {LARGE_MB} MB", "the gateway grows by {gateway_growth_mib} MiB"),
+        ("readers", "confirmations", "{confirmed_after_s} s after the last read"),
+    )
+    return lines + [(name, text.format(**figures[case])) for case, name, text in others if case in figures]

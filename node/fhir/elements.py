@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from functools import cache
+from functools import cache, lru_cache
 from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
@@ -51,16 +51,28 @@ _DATE_TYPES = ("", "DateTime", "Period", "Timing", "Instant", "Date")
 
 
 def values_at(resource: dict[str, Any], path: str) -> Iterator[Any]:
-    """Yield the values at a path of FHIR's definitions, such as ``reaction.onset``. ``[x]`` means any type of date."""
-    name, _, rest = path.partition(".")
-    names = [name.removesuffix("[x]") + kind for kind in _DATE_TYPES] if name.endswith("[x]") else [name]
-    for each in names:
-        value = resource.get(each)
-        for item in value if isinstance(value, list) else [value]:
-            if not rest and item is not None:
-                yield item
-            elif rest and isinstance(item, dict):
-                yield from values_at(item, rest)
+    """Return the values at a path of FHIR's definitions, such as ``reaction.onset``. ``[x]`` means any type of date."""
+    found: list[Any] = [resource]
+    for names in _steps(path):
+        objects, found = found, []
+        for each in objects:
+            for name in names if isinstance(each, dict) else ():
+                if isinstance(value := each.get(name), list):
+                    found += [item for item in value if item is not None]
+                elif value is not None:
+                    found.append(value)
+        if not found:
+            break
+    return iter(found)
+
+
+@lru_cache(maxsize=4096)
+def _steps(path: str) -> tuple[tuple[str, ...], ...]:
+    """Return the names that each step of a path may have. Filing one record follows about a hundred paths."""
+    return tuple(
+        tuple(name.removesuffix("[x]") + kind for kind in _DATE_TYPES) if name.endswith("[x]") else (name,)
+        for name in path.split(".")
+    )
 
 
 def objects_of(resource: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:

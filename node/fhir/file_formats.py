@@ -117,13 +117,24 @@ def resource_in_pieces(pieces: Iterable[bytes]) -> dict[str, Any] | None:
 def _resource_in_json(content: bytes) -> dict[str, Any] | None:
     try:
         text = as_utf8(content)[0]
-        found = json.loads(text)
-        is_resource = isinstance(found, dict) and isinstance(found.get("resourceType"), str)
-        return dict(parse_resource(text)) if is_resource else None
+        try:
+            found = parse_resource(text)
+        except FhirError:
+            # Other JSON may have a name twice.
+            if _is_resource(json.loads(text)):
+                raise
+            return None
+        # A number stays text there, so a type that looks like none needs a second look.
+        is_resource = _is_resource(found) and (found["resourceType"] in R4_TYPES or _is_resource(json.loads(text)))
+        return dict(found) if is_resource else None
     except FhirError:
         raise
     except (ValueError, RecursionError):
         return None
+
+
+def _is_resource(found: object) -> bool:
+    return isinstance(found, dict) and isinstance(found.get("resourceType"), str)
 
 
 # --- XML --------------------------------------------------------------------------------------------------------------

@@ -59,7 +59,7 @@ _WRITING = Lock()
 """Keeps a page that was made before an erasure from being written after it."""
 
 
-class Line(msgspec.Struct, array_like=True, gc=False):
+class Line(msgspec.Struct, kw_only=True, array_like=True, gc=False):
     """What never changes about a record.
 
     Attributes:
@@ -202,8 +202,15 @@ class SearchIndex(Follower[bytes]):
             if record in listed:
                 break
             kinds = load_kinds(state, record, entry)
-            years = span_of_days(*days_within(kinds))
-            new.append(Line(record, IdKind.RECORD.id(record), entry.custodian, entry.time_ms, kinds.categories, years))
+            line = Line(
+                record=record,
+                name=IdKind.RECORD.id(record),
+                custodian=entry.custodian,
+                added_ms=entry.time_ms,
+                categories=kinds.categories,
+                years=span_of_days(*days_within(kinds)),
+            )
+            new.append(line)
         return new[::-1]
 
     def _load(self, patient: bytes) -> _File:

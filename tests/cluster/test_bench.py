@@ -43,7 +43,7 @@ def test_a_short_bench_counts_at_all_nodes_and_leaves_nothing(tmp_path_factory: 
 
 def test_the_main_job_is_measured_through_the_gateways(tmp_path_factory: pytest.TempPathFactory) -> None:
     place = tmp_path_factory.mktemp("b")
-    cases = ("--case", "read", "--case", "history", "--history", "100")
+    cases = ("--case", "read", "--case", "plain", "--case", "history", "--history", "100")
     process = RunningNetwork(place / "net").begin("bench", *cases, "--dir", str(place), "--json")
     out, told = process.communicate(timeout=5 * COMMAND_TIMEOUT_S)
 
@@ -52,7 +52,9 @@ def test_the_main_job_is_measured_through_the_gateways(tmp_path_factory: pytest.
     assert process.returncode == 0, told
     answer = json.loads(out)
     counts = {case: figures["count"] for case, figures in answer["records"].items()}
-    assert counts == {"bulk": 1600, "read": 100, "history": 1}
+    assert counts == {"bulk": 1600, "read": 100, "history": 1, "plain": 640}
+    assert answer["records"]["history"]["search_ratio"] > 0
+    assert answer["records"].pop("plain")["checks"] < answer["records"]["read"]["checks"]
     assert answer["records"]["read"]["cpu_ms_of"]["gateway south"] > 0
     assert all(figures["checks"] > 0 and figures["blocks"] > 0 for figures in answer["records"].values())
     assert "committed" not in answer
