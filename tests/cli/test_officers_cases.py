@@ -16,6 +16,7 @@ from tests.cli.test_officer import ask, text_of
 from tests.support.city_hospital import CityHospital
 from tests.support.invented_hospital import SERVICES, Habits, Hospital
 from tests.support.operated_nodes import Operated, operated
+from tests.support.patience import PATIENCE_S
 
 SMALL = Habits(lines=5000, wards=6, ward_staff=10, service_staff=6, consults=0.02, curious=15, hunted=70)
 
@@ -88,7 +89,9 @@ def test_the_log_is_read_again_only_for_new_lines_and_never_shows_a_forgotten_pa
     patient = case["looks"][0]["patient"]
 
     def request(method: str, name: str, asked: object = None) -> httpx.Response:
-        with httpx.Client(transport=httpx.HTTPTransport(uds=str(network.folder / "north/run/node.sock"))) as node:
+        with httpx.Client(
+            transport=httpx.HTTPTransport(uds=str(network.folder / "north/run/node.sock")), timeout=PATIENCE_S
+        ) as node:
             return node.request(method, f"http://node/v1/officer/{name}", json=asked).raise_for_status()
 
     def seen_list() -> str:

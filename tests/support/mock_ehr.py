@@ -23,6 +23,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import encode_dss_signature
 from cryptography.hazmat.primitives.hashes import SHA384
 
+from tests.support.patience import PATIENCE_S
+
 SYSTEM = "urn:oid:2.999.1"
 CLIENT = "caretrace-north"
 Json = dict[str, Any]
@@ -139,7 +141,7 @@ class MockEhr:
 
     def _usual(self, method: str, path: str, headers: Any) -> Response:
         if self.upstream:
-            passed = httpx.get(f"{self.upstream}/{path}", verify=False, trust_env=False)  # noqa: S501 - plain HTTP
+            passed = httpx.get(f"{self.upstream}/{path}", verify=False, trust_env=False, timeout=PATIENCE_S)  # noqa: S501 - plain HTTP
             return passed.status_code, {}, json.loads(passed.text.replace(self.upstream, self.base))
         name, query = urlsplit(path).path, dict(parse_qsl(urlsplit(path).query))
         if name.endswith("$export") or name.startswith("jobs/"):

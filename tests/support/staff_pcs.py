@@ -14,6 +14,7 @@ from testnet.openid_provider import OFFICES, PAGES_CLIENT, OpenIdProvider
 from tests.support.fhir_gateways import gateway_of
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.logged_in import URL
+from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import Actor
 
 MSGPACK = {"content-type": "application/msgpack"}
@@ -23,14 +24,16 @@ class Pc:
     """A browser at a hospital's pages for staff."""
 
     def __init__(self, transport: httpx.AsyncBaseTransport, provider: OpenIdProvider) -> None:
-        self.browser = httpx.AsyncClient(transport=transport, base_url=URL, headers={"caretrace-protocol": "3"})
+        self.browser = httpx.AsyncClient(
+            transport=transport, base_url=URL, headers={"caretrace-protocol": "3"}, timeout=PATIENCE_S
+        )
         self.provider = provider
         self.who: Any = None
 
     async def visit_provider(self, user: str, **changed: Any) -> str:
         """Begin a login, and return the address to which the provider sends the browser back."""
         there = httpx.URL((await self.browser.get("/login")).headers["location"])
-        async with httpx.AsyncClient(trust_env=False, verify=False) as client:  # noqa: S501 - plain HTTP on loopback
+        async with httpx.AsyncClient(trust_env=False, verify=False, timeout=PATIENCE_S) as client:  # noqa: S501 - plain HTTP on loopback
             return (await client.get(there.copy_merge_params({"login_hint": user, **changed}))).headers["location"]
 
     async def log_in(self, user: str, **changed: Any) -> str:

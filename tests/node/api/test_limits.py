@@ -63,6 +63,20 @@ async def test_a_body_over_the_bound_of_its_path_is_413(
     assert status == 413 or answer.text == str(size_bytes)
 
 
+@pytest.mark.parametrize(("chunks", "status"), [(10, 200), (11, 413)])
+async def test_many_small_chunks_count_together(tmp_path: Path, chunks: int, status: int) -> None:
+    async def parts():  # type: ignore[no-untyped-def]
+        for _ in range(chunks):
+            yield bytes(BODY_BYTES_MAX // 10)
+            # Otherwise the server may get them as one piece.
+            await trio.testing.wait_all_tasks_blocked()
+
+    async with served(bounded(), tmp_path / "n.sock"), asking(tmp_path / "n.sock") as client:
+        answer = await client.post("/size", content=parts())
+
+    assert answer.status_code == status
+
+
 async def test_a_length_over_the_bound_is_refused_before_any_of_the_body_is_sent(tmp_path: Path) -> None:
     path = tmp_path / "n.sock"
 
