@@ -17,6 +17,7 @@ __all__ = [
     "NotCommittedError",
     "NotFoundError",
     "Reading",
+    "Readings",
     "Receipt",
     "RefusedError",
     "Registration",
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
         VerificationError,
     )
     from caretrace.client.feedback import Feedback
+    from caretrace.client.many_reads import Readings
     from caretrace.client.people import Registration
     from caretrace.client.reading import Reading
     from caretrace.client.receipts import Receipt

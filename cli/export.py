@@ -3,17 +3,11 @@
 import json
 import os
 import shutil
-import time
-from collections.abc import Iterator, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime
 from hashlib import sha256
-from io import BytesIO
-from itertools import groupby
-from operator import attrgetter
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 from urllib.parse import quote
 from zipfile import ZIP_DEFLATED, ZipFile
 
@@ -23,42 +17,28 @@ import msgspec
 from caretrace.answers.gaps import RecordGap
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.fetching import asked_again, ciphertext_file, fetch_ciphertext
-from caretrace.client.http import Hex, Json, part_of
+from caretrace.client.http import Json, part_of
 from caretrace.client.lookup import find_did, find_id
+from caretrace.client.many_reads import ManyReads, Result, WantedRecord
 from caretrace.client.provisions import category, purpose
-from caretrace.client.reading import (
-    CreatedBy,
-    ReadRequest,
-    commitment_of,
-    decrypt_to,
-    open_key,
-    read_record,
-    require_member,
-)
-from caretrace.client.receipts import Receipt
 from caretrace.client.record_lists import fields_of, list_records, notes_on, wait_for_ehrs, will_pass
-from caretrace.client.sending import make_body
 from caretrace.client.session import Session
 from caretrace.client.trail import TRANSACTIONS, VerifiedTrail, receipt_of_line, verify_trail, whole_trail
 from caretrace.client.wallet import Key
-from caretrace.client.writing import await_commit, commit
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.private_file import private_writer, write_private
-from caretrace.protocol.access import READS_MAX, AccessPermitted, AccessServed, ReceiveReads, RequestReads
 from caretrace.protocol.codec import encode
-from caretrace.protocol.codes import EMERGENCY_PURPOSE
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.receipt import ReceiptError
 from caretrace.protocol.refusals import WITHHELD
 from caretrace.protocol.study import EXPORT_ACTION
-from caretrace.protocol.transaction import sign_body, transaction_id
 from cli.command import Answer, Verb
 from cli.layout import facts, for_a_file, printable, table
 from cli.options import FOLDER, signing
 from cli.own_log import AccessHistory, answer_list, fetch_repeats, own_query
 from cli.progress import Progress
 from cli.sealed_research import is_sealing, research_of
+from cli.summary import Mark, Summary, counted
 from cli.trail_forms import FIELDS, as_csv, as_spreadsheet
 from node.access_log.lines import LogMismatchError
 
@@ -103,7 +83,7 @@ def export_records(
     listed = list_records(session, did, **query)
     notes = printable("\n".join(listed.notes()))
     wanted = [
-        WantedFile(str(each["record"]), str(each["custodian"]))
+        WantedRecord(str(each["record"]), str(each["custodian"]))
         for each in listed.records
         if each["newest"] == each["record"]
         and each["servable"]
@@ -113,10 +93,10 @@ def export_records(
         raise CareTraceError("record.not_found", "there is no such record of this patient that can be read", hint=notes)
     out.mkdir(mode=0o700, parents=True, exist_ok=True)
     case = find_id(session, IdKind.CASE, case_id) if case_id else None
-    reads = ManyReads(session, key, out, purpose(code) if code else "", case)
+    reads = ManyReads(session, key, out.joinpath, purpose(code) if code else "", case)
     came: list[Json] = []
     with Progress("fetched", "records") as progress:
-        for record, read in reads.read(wanted):
+        for record, read in _filed(out, reads.read(wanted)):
             came.append({"record": record} | read)
             progress.tell(len(came), len(wanted))
     missing = [each for each in came if not each["file"]]
@@ -124,7 +104,10 @@ def export_records(
     text = table(["RECORD", "FILE", "BYTES", "WHAT CAME OF IT"], rows, "no records")
     fields = {"out": str(out), "records": came, "missing": len(missing)} | fields_of(listed.gaps, listed.ehr_copies)
     is_later = any(each["try_again"] for each in missing) or will_pass(listed.gaps)
-    return Answer(fields, text, notes, exit_code=Exit.UNREACHABLE if is_later else Exit.REFUSED if missing else Exit.OK)
+    done = Answer(fields, text, notes, exit_code=Exit.UNREACHABLE if is_later else Exit.REFUSED if missing else Exit.OK)
+    sentence = f"Wrote {len(came) - len(missing):,} of {counted(len(came), 'record')} to {out}."
+    failures = table(["RECORD", "NOT READ, BECAUSE"], [[each["record"], each["why"]] for each in missing], "")
+    return done.summarised(lambda: Summary(sentence, body=failures, mark=Mark.WARNING if notes else Mark.GOOD))
 
 
 # --- The exported file ------------------------------------------------------------------------------------------------
@@ -267,14 +250,15 @@ class ExportedFile:
         added = {line["record"]: line for line in made if line["record"]}
         records = ExportedRecords(self._folder)
         missing = [
-            WantedFile(record, line["custodian"])
+            WantedRecord(record, line["custodian"])
             for record, line in added.items()
             if not self._is_here(records.known.get(record))
         ]
         shown = self._shown() if missing else {}
-        reads = ManyReads(self._session, self._key, self._folder / "records", _OWN_REQUEST)
+        folder = self._folder / "records"
+        reads = ManyReads(self._session, self._key, folder.joinpath, _OWN_REQUEST)
         with Progress("fetched", "records") as progress:
-            for count, (record, came) in enumerate(reads.read(missing), len(added) - len(missing) + 1):
+            for count, (record, came) in enumerate(_filed(folder, reads.read(missing)), len(added) - len(missing) + 1):
                 registered = {"transaction": added[record]["transaction"], "registered": added[record]["transaction"]}
                 name = {"file": f"records/{came['file']}"} if came["file"] else {}
                 records.add(shown[record] | registered | came | name)
@@ -485,201 +469,28 @@ class ExportedRecords:
         return records
 
 
-# --- Reading many records ---------------------------------------------------------------------------------------------
-# Up to 64 records of a hospital share one permit, one answer and one confirmation. The command still checks each record
-# separately, as ``read_record`` does. Before protocol version 2, it also reads each record separately. It does not ask
-# the ledger for records that would be refused.
+# --- Reading many records into a folder -------------------------------------------------------------------------------
 
 
-_READS_AT_ONCE = 6
-"""The number of requests to run at once: fewer than a node answers at once for one person."""
-_MANY_READS_SINCE = 2
-"""The first protocol version in which one call can request several records."""
 # The ledger does not know the type of a content. From these first bytes, the file gets the right ending.
 _SUFFIXES = {b"{": ".json", b"%PDF-": ".pdf", b"\x89PNG": ".png", b"\xff\xd8\xff": ".jpg", b"<": ".xml"}
 _EXITS_TO_RETRY = {Exit.UNREACHABLE, Exit.NOT_COMMITTED}
-# Read these records one by one. Either the custodian lacks the record and another hospital may have a copy, or the
-# patient has too many consents for one decision.
-_BY_ITSELF = {"record.not_held", "record.damaged", "access.too_many"}
 
 
-class WantedFile(NamedTuple):
-    """A record to be read, and its custodian."""
+def _filed(folder: Path, results: Iterable[tuple[str, Result]]) -> Iterator[tuple[str, Json]]:
+    """Give each record that was read into a folder its ending, and yield its fields.
 
-    record: str
-    custodian: str
-
-
-class _Permit(msgspec.Struct):
-    record: str
-    access: str
-    sealed_key: Hex
-    served: Hex
-    registered: Hex | None
-    content: bytes | None
-
-
-class _RefusedRecord(msgspec.Struct):
-    record: str
-    code: str
-    message: str
-
-
-class _AccessCheck(msgspec.Struct):
-    refused: list[_RefusedRecord]
-
-
-class _Reads(msgspec.Struct):
-    reads: list[_Permit]
-    refused: list[_RefusedRecord]
-
-
-class ManyReads:
-    """Reads records of one patient into one folder, for one purpose."""
-
-    def __init__(self, session: Session, key: Key, folder: Path, purpose: str, case: str | None = None) -> None:
-        """Read as the owner of ``key``. ``case`` is an emergency that they have opened."""
-        self._session = session
-        self._key = key
-        self._folder = folder
-        self._purpose = EMERGENCY_PURPOSE if case else purpose
-        self._case = case
-
-    def read(self, wanted: Sequence[WantedFile]) -> Iterator[tuple[str, Json]]:
-        """Read records, and yield the result of each.
-
-        ``file`` is the name of the new file, with ``bytes``, ``sha256`` and ``commitment_key``. If the record was not
-        read, ``file`` is None, with ``why`` and ``try_again``.
-        """
-        with ExitStack() as stack:
-            threads = ThreadPoolExecutor(_READS_AT_ONCE)
-            # Finish the reads that have started, because each permit may be the only one.
-            stack.callback(threads.shutdown, cancel_futures=True)
-            for batch in _batches(wanted):
-                came = self._refused(batch)
-                permitted = [each for each in batch if each.record not in came]
-                if permitted and self._session.status.protocol.version >= _MANY_READS_SINCE:
-                    came |= self._read_together(permitted, threads)
-                yield from came.items()
-                left = [each.record for each in batch if each.record not in came]
-                yield from zip(left, threads.map(self._read_one, left), strict=True)
-
-    def _refused(self, batch: Sequence[WantedFile]) -> dict[str, Json]:
-        """Return the results of the records that the ledger would refuse. Many refusals would block permitted reads."""
-        records, reader = [each.record for each in batch], encode_did(self._key.did)
-        question = {"requester": reader, "records": records, "purpose": self._purpose, "case": self._case or ""}
-        try:
-            checked = self._session.node.post("/v1/consents/check", question, _AccessCheck)
-        except CareTraceError as error:
-            # A node of an older release does not know this question. The ledger then decides about all records.
-            return {} if error.code == "request.invalid" else dict.fromkeys(records, _missing(error))
-        return {each.record: _missing(CareTraceError(each.code, each.message)) for each in checked.refused}
-
-    def _read_one(self, record: str) -> Json:
-        out = self._folder / record
-        purpose = None if self._case else self._purpose
-        request = ReadRequest(record=record, purpose=purpose, case=self._case, out=out)
-        try:
-            reading = read_record(self._session, self._key, request)
-        except CareTraceError as error:
-            return _missing(error)
-        return self._came(out, reading.size_bytes, reading.sha256, reading.commitment_key)
-
-    def _read_together(self, batch: Sequence[WantedFile], threads: ThreadPoolExecutor) -> dict[str, Json]:
-        """Read records of one custodian together. Leave out those that must be read one by one."""
-        session, secrets = self._session, self._session.open(self._key)
-        require_member(session, self._key)
-        try:
-            asked, answer = self._ask(batch, secrets["signing"])
-            permits = {IdKind.ACCESS.id(event.access): event for event in asked.events_of(AccessPermitted)}
-            started, served = time.monotonic(), set[bytes]()
-            for transaction in {read.served for read in answer.reads}:
-                committed = await_commit(session, transaction, started)
-                served |= {event.access for event in committed.events_of(AccessServed)}
-        except CareTraceError as error:
-            return {} if error.code in _BY_ITSELF else {each.record: _missing(error) for each in batch}
-
-        def open_one(read: _Permit) -> Json:
-            permit = permits.get(read.access)
-            if permit is None or permit.access not in served or IdKind.RECORD.id(permit.record) != read.record:
-                raise CareTraceError(
-                    "node.bad_answer", "the custodian served another access", exit_code=Exit.UNVERIFIED
-                )
-            try:
-                return self._open(read, permit, secrets["sealing"])
-            except CareTraceError as error:
-                return _missing(error)
-
-        opened = list(threads.map(open_one, answer.reads))
-        came = dict(zip((read.record for read in answer.reads), opened, strict=True))
-        received = [permits[read.access].access for read in answer.reads if came[read.record]["file"]]
-        if received:
-            try:
-                commit(session, self._key, secrets, "access.received/2", ReceiveReads(tuple(received)))
-            except CareTraceError as error:
-                # The record is complete here. The trail shows that it was served, but not that it was received.
-                if error.exit_code is Exit.INTERRUPTED:
-                    raise
-        refused = [each for each in answer.refused if each.code not in _BY_ITSELF]
-        return came | {each.record: _missing(CareTraceError(each.code, each.message)) for each in refused}
-
-    def _ask(self, batch: Sequence[WantedFile], seed: bytes) -> tuple[Receipt, _Reads]:
-        """Request one permit, and have the custodian release the keys of the records that it covers."""
-        session = self._session
-        records = tuple(IdKind.RECORD.parse(each.record) for each in batch)
-        case = IdKind.CASE.parse(self._case) if self._case else None
-        payer = session.member_of(encode_did(self._key.did))
-        arguments = RequestReads(records, self._purpose, case)
-        body = make_body(session, payer, [self._key.signing_key], "access.request/2", arguments)
-        envelope, transaction = [body, [sign_body(body, seed)]], transaction_id(body).hex()
-        started = time.monotonic()
-        try:
-            # Sending the same envelope again returns the same permit.
-            answer = asked_again(
-                lambda: session.node.post_msgpack("/v1/accesses", envelope, _Reads, contents="true"), session.timeout_s
-            )
-        except CareTraceError as error:
-            if error.transaction != transaction:
-                raise
-            # Check the node's answer against the receipt.
-            await_commit(session, transaction, started)
-            raise
-        return await_commit(session, transaction, started), answer
-
-    def _open(self, read: _Permit, permit: AccessPermitted, sealing_secret: bytes) -> Json:
-        from caretrace.keys.encryption import commitment_key
-
-        session, out = self._session, self._folder / read.record
-        commitment = commitment_of(session, CreatedBy(read.registered).transaction_of(read.record), read.record)
-        sealed = bytes.fromhex(read.sealed_key)
-        data_key = open_key(session, sealing_secret, sealed, permit, commitment, self._key)
-        if read.content is not None:
-            done = decrypt_to(self._session.feedback, BytesIO(read.content), data_key, commitment, out)
-        else:
-            with ciphertext_file(read.record, out) as ciphertext:
-                fetch_ciphertext(session.node, read.access, ciphertext, session.timeout_s)
-                done = decrypt_to(self._session.feedback, ciphertext, data_key, commitment, out)
-        return self._came(out, done.size_bytes, done.digest, commitment_key(data_key))
-
-    def _came(self, out: Path, size_bytes: int, digest: str, commitment_key: bytes) -> Json:
-        with out.open("rb") as file:
+    ``file`` is the name of the new file, with ``bytes``, ``sha256`` and ``commitment_key``. If the record was not read,
+    ``file`` is None, with ``why`` and ``try_again``.
+    """
+    for record, result in results:
+        if isinstance(result, CareTraceError):
+            try_again = result.exit_code in _EXITS_TO_RETRY or result.code == "record.waits"
+            yield record, {"file": None, "why": f"{result.code}: {result.message}", "try_again": try_again}
+            continue
+        with (folder / record).open("rb") as file:
             beginning = file.read(8)
-        suffix = next((suffix for start, suffix in _SUFFIXES.items() if beginning.startswith(start)), "")
-        named = out.rename(out.with_suffix(suffix))
-        return {"file": named.name, "bytes": size_bytes, "sha256": digest, "commitment_key": commitment_key.hex()}
-
-
-def _batches(wanted: Sequence[WantedFile]) -> Iterator[Sequence[WantedFile]]:
-    """Yield the records that one call can request: they have the same custodian."""
-    by_custodian = attrgetter("custodian")
-    for _, group in groupby(sorted(wanted, key=by_custodian), by_custodian):
-        records = list(group)
-        for start in range(0, len(records), READS_MAX):
-            yield records[start : start + READS_MAX]
-
-
-def _missing(error: CareTraceError) -> Json:
-    if error.exit_code is Exit.INTERRUPTED:
-        raise error
-    try_again = error.exit_code in _EXITS_TO_RETRY or error.code == "record.waits"
-    return {"file": None, "why": f"{error.code}: {error.message}", "try_again": try_again}
+        name = record + next((suffix for start, suffix in _SUFFIXES.items() if beginning.startswith(start)), "")
+        (folder / record).rename(folder / name)
+        written = {"file": name, "bytes": result.size_bytes, "sha256": result.sha256}
+        yield record, written | {"commitment_key": result.commitment_key.hex()}

@@ -1,8 +1,10 @@
 """Answers about consents, exclusions, care teams, checks, and requests for a consent."""
 
+from datetime import datetime
+
 from msgspec import UNSET, Struct
 
-from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
+from caretrace.answers.fields import Did, Hex, Id, Omittable, Time, moment_in
 from caretrace.answers.gaps import RecordGap
 from caretrace.answers.trail import ActorNames
 
@@ -12,6 +14,16 @@ class Period(Struct, kw_only=True):
 
     start: Time | None
     end: Time | None
+
+    @property
+    def start_at(self) -> datetime | None:
+        """The start as a ``datetime``."""
+        return moment_in(self.start)
+
+    @property
+    def end_at(self) -> datetime | None:
+        """The end as a ``datetime``."""
+        return moment_in(self.end)
 
 
 class Days(Struct, kw_only=True):
@@ -69,6 +81,31 @@ class Consent(Struct, kw_only=True):
     height: int
     time: Time
     ended: Time | None
+
+    @property
+    def id(self) -> str:
+        """Its id, as a new consent has it."""
+        return self.consent
+
+    @property
+    def start(self) -> datetime | None:
+        """From when it applies."""
+        return self.provision.period.start_at
+
+    @property
+    def until(self) -> datetime | None:
+        """Until when it applies, as a new consent has it."""
+        return self.provision.period.end_at
+
+    @property
+    def made_at(self) -> datetime:
+        """When the ledger registered it."""
+        return datetime.fromisoformat(self.time)
+
+    @property
+    def ended_at(self) -> datetime | None:
+        """When it was revoked or ended."""
+        return moment_in(self.ended)
 
 
 class ConsentPage(Struct, kw_only=True):
@@ -128,7 +165,7 @@ class RefusedRead(Struct, kw_only=True):
     record: Id
     code: str
     message: str
-    hint: str
+    hint: str = ""
 
 
 class ReadsCheck(Struct, kw_only=True):

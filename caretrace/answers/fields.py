@@ -1,5 +1,6 @@
 """The types of fields that all answers share."""
 
+from datetime import datetime
 from typing import Annotated, TypeAlias, TypeVar
 
 from msgspec import Meta, UnsetType
@@ -13,3 +14,8 @@ Did = Annotated[str, Meta(description="a person's DID")]
 Id = Annotated[str, Meta(description="a typed id, such as r-… for a record")]
 Hex = Annotated[str, Meta(description="bytes in hexadecimal")]
 Time = Annotated[str, Meta(extra_json_schema={"format": "date-time"})]
+
+
+def moment_in(time: Time | None) -> datetime | None:
+    """Return a time of an answer as a ``datetime`` in UTC."""
+    return None if time is None else datetime.fromisoformat(time)

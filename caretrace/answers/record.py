@@ -1,8 +1,10 @@
 """Answers about records: what the ledger knows of them, corrections, erasures, and filing."""
 
+from datetime import datetime
+
 from msgspec import UNSET, Struct
 
-from caretrace.answers.fields import Did, Hex, Id, Omittable, Time
+from caretrace.answers.fields import Did, Hex, Id, Omittable, Time, moment_in
 from caretrace.answers.gaps import EhrCopy, RecordGap
 
 
@@ -36,6 +38,21 @@ class Record(Struct, kw_only=True):
     waits_until: Time | None = None
     entered_in_error: bool = False
     transaction: Omittable[Hex | None] = UNSET
+
+    @property
+    def id(self) -> str:
+        """Its id, as a new record has it."""
+        return self.record
+
+    @property
+    def added_at(self) -> datetime:
+        """When the ledger registered it."""
+        return datetime.fromisoformat(self.time)
+
+    @property
+    def opens_at(self) -> datetime | None:
+        """When it opens for the patient, if it waits."""
+        return moment_in(self.waits_until)
 
 
 class RecordPage(Struct, kw_only=True):

@@ -1,5 +1,7 @@
 """The lines of audit trails."""
 
+from datetime import datetime
+
 import msgspec
 from msgspec import UNSET, Struct
 
@@ -90,6 +92,11 @@ class TrailLine(ActorNames, kw_only=True):
     together: Omittable[int] = UNSET
     refused_so_far: Omittable[int] = UNSET
     sponsor: Omittable[str | None] = UNSET
+
+    @property
+    def at(self) -> datetime:
+        """Its ``time`` as a ``datetime``."""
+        return datetime.fromisoformat(self.time)
 
 
 class TrailPage(Struct, kw_only=True):

@@ -2,8 +2,8 @@
 
 ``caretrace.api`` and the commands both call these modules.
 
-Subjects: ``people``, ``consents`` (with ``provisions``), ``records``, ``reading`` (with ``fetching``), ``emergencies``,
-``trail`` (with ``trail_lines``), ``receipts``, ``events``.
+Subjects: ``people``, ``consents`` (with ``provisions``), ``records``, ``reading`` (with ``fetching`` and
+``many_reads``), ``emergencies``, ``trail`` (with ``trail_lines``), ``receipts``, ``events``.
 
 A ``session`` has a node (``locator``, ``http``), a ``wallet``, and the network that both belong to. A long-lived client
 gets one for each operation from ``sessions``. ``writing`` carries out a ``Call``: ``sending`` signs it, the ``outbox``

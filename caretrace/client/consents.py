@@ -55,13 +55,15 @@ def grant_call(
         CareTraceError: it names nobody or no purpose, or a name or code is unknown.
     """
     if not options.to or not options.purposes:
-        raise usage_error("a grant requires --to and --purpose", "--to WHO --purpose TREAT")
+        error = usage_error("a grant requires --to and --purpose", "--to WHO --purpose TREAT")
+        raise error.for_programs("a grant requires to= and purposes=", 'to="ben", purposes="TREAT"')
     key, did, named = find_acting(session, patient, signer)
     provision, note = provision_of(session, did, "permit", options, key), ""
     if provision.studies:
         provision, note = _agree_to_names(session, provision, with_names=with_names)
     elif with_names:
-        raise usage_error("--with-names is only for studies", "--to s-... --purpose HRESCH")
+        error = usage_error("--with-names is only for studies", "--to s-... --purpose HRESCH")
+        raise error.for_programs("with_names= is only for studies", 'to="s-...", purposes="HRESCH"')
     notes = (note,) if note else ()
 
     def result(receipt: Receipt) -> NewConsent:
@@ -133,9 +135,13 @@ class _Consent(msgspec.Struct):
 def _resolve(session: Session, thing: IdKind, text: str) -> str:
     """Return the whole id of a consent or an exclusion, which end by different commands."""
     if thing is IdKind.CONSENT and text.startswith(IdKind.EXCLUSION.prefix):
-        raise usage_error(f"{text} is an exclusion, not a consent", f"caretrace consent end-exclusion {text}")
+        raise usage_error(
+            f"{text} is an exclusion, not a consent", f"caretrace consent end-exclusion {text}"
+        ).for_programs(hint="use consents.end_exclusion")
     if thing is IdKind.EXCLUSION and text.startswith(IdKind.CONSENT.prefix):
-        raise usage_error(f"{text} is a consent, not an exclusion", f"caretrace consent revoke {text}")
+        raise usage_error(f"{text} is a consent, not an exclusion", f"caretrace consent revoke {text}").for_programs(
+            hint="use consents.revoke"
+        )
     return find_id(session, thing, text)
 
 

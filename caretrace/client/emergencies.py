@@ -89,7 +89,7 @@ def _sealed(session: Session, practitioner: bytes, patient: bytes, text: str) ->
         raw = list(map(bytes.fromhex, readers))
         return tuple(SealedWords(reader, seal_words(reader, text, about)) for reader in raw)
     except SealError as error:
-        raise usage_error(f"--words: {error}") from None
+        raise usage_error(f"--words: {error}").for_programs(f"words=: {error}") from None
 
 
 def _add_what_to_do(session: Session, error: CareTraceError, practitioner: bytes) -> None:

@@ -83,6 +83,7 @@ class CareTraceError(Exception):
     """
 
     receipt: bytes | None = None
+    _in_library: tuple[str | None, str | None] = (None, None)
 
     def __new__(cls, code: str = "", *_: object, exit_code: Exit | None = None, **__: object) -> Self:
         """Choose the subclass."""
@@ -110,6 +111,17 @@ class CareTraceError(Exception):
         self.hint = hint
         self.transaction = transaction
         self.facts = facts or {}
+
+    def for_programs(self, message: str | None = None, hint: str | None = None) -> Self:
+        """Set the words for users of the library, which name its arguments instead of a command's options."""
+        self._in_library = (message, hint)
+        return self
+
+    def use_words_for_programs(self) -> None:
+        """Replace the message and the hint by those of ``for_programs``."""
+        message, hint = self._in_library
+        self.message, self.hint = message or self.message, hint or self.hint
+        self.args = (self.message,)
 
     def __str__(self) -> str:
         return self.message

@@ -83,6 +83,6 @@ def enrolment_call(session: Session, who: str, role: str, from_s: int | None, un
 
     starts_s = int(time.time()) - _CLOCK_S if from_s is None else from_s
     if until_s < starts_s:
-        raise usage_error("--until lies before --from")
+        raise usage_error("--until lies before --from").for_programs("until= lies before start=")
     key = session.key(who)
     return Call(key, EnrolPractitioner(key.file.public["sealing"], role, starts_s, until_s), result, is_sponsored=True)

@@ -64,7 +64,7 @@ def provision_of(
         CareTraceError: a code, name or record is unknown, or the end is before the start.
     """
     if options.from_s is not None and options.until_s is not None and options.until_s < options.from_s:
-        raise usage_error("--until lies before --from")
+        raise usage_error("--until lies before --from").for_programs("until= lies before start=")
     version = session.status.protocol.version
     categories = tuple(category(code, version) for code in options.categories)
     draft = Provision(

@@ -140,7 +140,7 @@ class Session:
         if len(keys) != 1:
             scheme, _, place = self._address.url.partition("://")
             detail = f"{self.wallet.folder} has {len(keys)} keys; choose the one that signs requests"
-            raise usage_error(detail, f"--node {scheme}://NAME@{place}")
+            raise usage_error(detail, f"--node {scheme}://NAME@{place}").for_programs(hint="Client(..., signer=NAME)")
         require_person(keys[0])
         return keys[0]
 
@@ -214,7 +214,7 @@ class Session:
                 f"this wallet of {genesis.body.name} ({genesis.chain_id.hex()[:16]}..)",
                 exit_code=Exit.UNVERIFIED,
                 hint="use another wallet for each network: --wallet DIR",
-            )
+            ).for_programs(hint="use another wallet for each network")
         return genesis
 
     @property
@@ -277,7 +277,8 @@ class Session:
             return self.key(who)
         keys = self.wallet.keys()
         if len(keys) != 1:
-            raise usage_error(f"{self.wallet.folder} has {len(keys)} keys; choose one", "--as NAME")
+            error = usage_error(f"{self.wallet.folder} has {len(keys)} keys; choose one", "--as NAME")
+            raise error.for_programs(hint="Client(..., signer=NAME), or client.signed_by(NAME)")
         require_person(keys[0])
         return keys[0]
 

@@ -88,4 +88,5 @@ class Sessions:
             # A program that catches our errors must still end on Ctrl-C.
             if error.exit_code is Exit.INTERRUPTED:
                 raise KeyboardInterrupt from error
+            error.use_words_for_programs()
             raise

@@ -32,6 +32,9 @@ from caretrace.client import trail as trail_module
 from caretrace.client.http import Node
 from caretrace.client.locator import Locator
 from caretrace.keys.did import parse_did
+from caretrace.operations import officer
+from caretrace.operations.consent import CONSENT, OneConsent
+from caretrace.operations.operation import OfPatient
 from caretrace.protocol.consent import CareTeamChanged, ChangeCareTeam, Period
 from caretrace.protocol.people import Delegate, RevokePractitioner
 from caretrace.protocol.record import RecordRegistered
@@ -297,6 +300,64 @@ def test_a_revocation_during_an_outage_is_sent_by_the_next_operation(cast: Cast,
 
     assert cast.pia.receipts.wait(caught.value.transaction).status == "ok"
     assert cast.pia.consents.get(consent.id).status == "revoked"
+
+
+def test_results_can_be_passed_on_and_their_times_compared(cast: Cast) -> None:
+    (record,) = cast.ben.records.of_patient("pia")
+    made = cast.pia.consents.grant(to="ben", purposes="TREAT", records=record, until=timedelta(days=7))
+    (listed,) = cast.pia.consents.of_patient()
+    reading = cast.ben.records.read(record, purpose="TREAT")
+
+    assert (record.id, listed.id, listed.provision.records) == (cast.record, made.id, [cast.record])
+    assert record.added_at <= listed.made_at == made.receipt.time < listed.until == made.until
+    assert cast.pia.records.read(reading).content == RESULT
+    revoked = cast.pia.receipts.wait(cast.pia.consents.revoke(listed))
+    assert cast.pia.consents.get(made).ended_at == revoked.time == cast.pia.trails.of_patient().lines[-1].at
+    with pytest.raises(UsageError, match="a Record is not a consent"):
+        cast.pia.consents.revoke(record)
+
+
+def test_errors_name_arguments_and_no_options(cast: Cast) -> None:
+    day = timedelta(days=1)
+    mistakes = {
+        "purpose=, case= and access=": lambda: cast.ben.records.read(cast.record),
+        "purpose= and case=": lambda: cast.ben.records.read_many([cast.record]),
+        "until= lies before start=": lambda: cast.pia.consents.grant(
+            to="ben", purposes="TREAT", start=2 * day, until=day
+        ),
+        "with_names=": lambda: cast.pia.consents.grant(to="ben", purposes="TREAT", with_names=True),
+        "signer=": cast.pia.signed_by(None).people.register,
+        "takes a OneConsent": lambda: cast.pia.ask(CONSENT, OfPatient("pia")),
+    }
+    for words, mistake in mistakes.items():
+        with pytest.raises(UsageError) as raised:
+            mistake()
+        assert words in (said := f"{raised.value} {raised.value.hint}")
+        assert "--" not in said
+
+
+def test_many_records_share_one_permit_and_a_refused_one_is_named(cast: Cast, caplog) -> None:
+    note = cast.pia.records.add(b"a note", patient="pia", category="note")
+    second = cast.pia.records.add(b"a second result", patient="pia", category="laboratory")
+    consent = cast.pia.consents.grant(to="ben", purposes="TREAT", categories="laboratory")
+    unknown = "r-" + "a" * 52
+
+    read = cast.ben.records.read_many([second, note.id[:12], unknown, cast.record, second], purpose="TREAT")
+
+    assert [(each.content, each.consent) for each in read] == [(b"a second result", consent.id), (RESULT, consent.id)]
+    assert len({(each.permitted.transaction, each.received.transaction) for each in read}) == 1
+    assert {name: type(error) for name, error in read.failed.items()} == {note.id: RefusedError, unknown: NotFoundError}
+    assert "2 of 4 records were not read" in caplog.text
+    own = cast.pia.records.read_many(cast.pia.records.of_patient())
+    assert ([each.content for each in own], own.failed) == ([b"a second result", b"a note", RESULT], {})
+    assert cast.ben.records.read_many([], purpose="TREAT") == []
+
+
+def test_a_program_asks_what_has_no_method(cast: Cast) -> None:
+    consent = cast.pia.consents.grant(to="ben", purposes="TREAT")
+
+    assert cast.pia.ask(CONSENT, OneConsent(consent.id)).status == "active"
+    assert cast.pia.ask(officer.COMPLAINTS, officer.PeriodQuestion(by="Ruth")).total == 0
 
 
 def test_threads_share_a_client(cast: Cast) -> None:

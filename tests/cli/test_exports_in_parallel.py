@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.client import many_reads
 from caretrace.client.reading import read_record
-from cli import export
 from tests.support.operated_nodes import Operated
 
 
@@ -33,7 +33,7 @@ def test_records_are_read_at_the_same_time_and_listed_in_their_order(
         together.wait(60)
         return read_record(*arguments)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(export, "read_record", read)
+    monkeypatch.setattr(many_reads, "read_record", read)
 
     answer = network.ask("patient", "export", "--as", "pia", "--out", str(patient_file), "--node", "north")
 
