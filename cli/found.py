@@ -68,7 +68,7 @@ _limits = click.option(
 )
 
 
-@found.command("online", example="caretrace found --wait 4\ncaretrace found --wait 4 --name north --host north.example")
+@found.command("online", example="caretrace found --wait 4\ncaretrace found online --wait 4 --name north")
 @click.option(
     "--wait", "count", metavar="N", type=click.IntRange(2, 100), required=True, help="How many founders, with you."
 )
