@@ -245,6 +245,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     system, others do not identify a patient. If ``patient_identifier_systems`` names systems, only these and that one
     ever do. ``register_without_key`` lets the node register patients who have no key.
     From ``private_from_age`` on, a child's sensitive records are closed to their guardians.
+    ``patient_notice`` is the address of the hospital's privacy notice, to which the patients' pages link.
     ``loinc_map`` is a file with the LOINC codes of the hospital's own codes, for studies.
     ``log_names`` is what patients learn about the staff in the hospital's own access log: ``name`` and role, only the
     ``role``, or nothing (``withheld``). Patients see ``log_names_reason`` if names are not shown.
@@ -279,6 +280,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     patient_identifier_systems: tuple[Annotated[str, msgspec.Meta(pattern=r"\A[^|\s]{1,255}\Z")], ...] = ()
     register_without_key: bool = False
     private_from_age: Annotated[int, msgspec.Meta(ge=0, le=18)] = 14
+    patient_notice: Annotated[str, msgspec.Meta(pattern=r"\A(https://\S{1,2000})?\Z")] = ""
     loinc_map: str = ""
     record_bytes_max: Annotated[int, msgspec.Meta(ge=1, le=16 * 1024 * _MIB)] = 4096 * _MIB
     retain_years: Annotated[int, msgspec.Meta(ge=0, le=200)] = 0

@@ -141,9 +141,10 @@ class Hospital(Struct, kw_only=True):
 
 
 class Hospitals(Struct, kw_only=True):
-    """The current members, and the ``member`` whose node answers."""
+    """The current members, and the ``member`` whose node answers, with the address of its privacy ``notice``."""
 
     network: str
     member: str
     service_key: Hex
     hospitals: list[Hospital]
+    notice: str | None = None

@@ -5,16 +5,14 @@ The member in between is not trusted. People sign what they send, and all words 
 
 import logging
 from collections.abc import Sequence
-from hashlib import sha256
 from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
 
-from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import SealError, open_message, seal_message
+from caretrace.keys.request_text import request_preimage
 from caretrace.protocol.codec import Bytes16, Bytes32, Bytes64, Form, MemberName, Uint, Value
-from caretrace.protocol.ids import IdKind
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from node.contracts.entries import PEOPLE, RECORDS, acts_for
 from node.member.context import MemberContext
@@ -56,9 +54,8 @@ class SignedRequest(Value, frozen=True, kw_only=True):
 
     def preimage(self, chain_id: bytes) -> bytes:
         """Return what the author signs."""
-        about = f"{encode_did(self.patient)} {self.id.hex()} {self.kind}"
-        record, digest = IdKind.RECORD.id(self.record) if self.record else "-", sha256(self.sealed).hexdigest()
-        return f"CARETRACE/request/1 {chain_id.hex()} {self.hospital} {about} {record} {digest} {self.until_s}".encode()
+        about = (chain_id, self.hospital, self.patient, self.id)
+        return request_preimage(*about, kind=self.kind, record=self.record, sealed=self.sealed, until_s=self.until_s)
 
 
 class MessageQuery(Value, frozen=True):

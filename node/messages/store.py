@@ -163,7 +163,8 @@ class MessageStore:
         only one's own requests.
         """
         messages = await self.of(patient) if reader in self.readers(patient) else []
-        if not messages or await in_thread(self._closures.freezes, patient, reads_only=True):
+        freezes = await in_thread(self._closures.freezes, patient, reads_only=True)
+        if freezes or not messages:
             return [each for each in messages if each.author == reader]
         if reader == patient:
             return messages

@@ -21,6 +21,7 @@ from testnet.people import NUMBER_SYSTEM, is_registered, wallet_of
 from testnet.tour import chart, ward_log
 from testnet.tour.cast import PATIENT, PHARMACIST, PHYSICIAN, RESCUER, VISITOR, Cast, Character
 from testnet.tour.process import tour_folder
+from testnet.tour.request import ask_and_answer
 
 _CONSENT_LASTS = timedelta(days=180)
 _SOURCE = "test-ehr"
@@ -114,8 +115,13 @@ def recall(cast: Cast, week: Week) -> None:
     week.packs = {kind: f"(01){_GTIN}(17){expiry:%y%m%d}(10){lot}(21){serials[lot][0]}" for kind, lot in lots.items()}
 
 
+def request(cast: Cast, _week: Week) -> None:
+    """Have the patient ask her hospital about the emergency, and have its officer answer."""
+    ask_and_answer(cast)
+
+
 CHAPTERS: dict[str, Callable[[Cast, Week], None]] = {
-    chapter.__name__: chapter for chapter in (people, records, own_log, consent, emergency, recall)
+    chapter.__name__: chapter for chapter in (people, records, own_log, consent, emergency, request, recall)
 }
 
 

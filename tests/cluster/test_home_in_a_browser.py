@@ -126,5 +126,6 @@ def see_the_activity(phone: Browser) -> None:
     phone.write("#by-name", "berg nora")
     until(lambda: "Brink" not in phone.see(".days", "Nora Berg"))
     phone.write("#by-name", "osei")
+    phone.press("[data-came=read] summary")
     phone.press("[data-came=read] .to-block")
     phone.see("main[data-page=block] h1")

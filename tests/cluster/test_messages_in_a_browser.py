@@ -1,9 +1,11 @@
 """A patient on her phone complains, and has a record corrected and one erased. The officers answer in their inboxes."""
 
-from pathlib import Path
+import re
+from collections.abc import Iterator
 
 import pytest
 
+from caretrace.client.http import Json
 from tests.cluster.test_helping_in_a_browser import sign_in
 from tests.cluster.test_pages_in_a_browser import SAID, check
 from tests.cluster.test_staff_logins_in_a_browser import import_records
@@ -14,13 +16,41 @@ from tests.support.running_network import RunningNetwork, running_network
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 PHONE = (390, 844)
+NOTICE = "https://north.example/privacy"
 COMPLAINT = "I was at home that night. <b>Who</b> is this?"
 
 
-def test_each_request_ends_with_its_answer_on_the_patients_screen(tmp_path: Path) -> None:
-    with running_network(tmp_path / "net", "--nodes", "3", "--engine", "raft") as network, browsing() as phone:
-        pages = prepare(network)
-        sign_in(phone, pages, network, "pia")
+@pytest.fixture(scope="module")
+def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+    folder, settings = tmp_path_factory.mktemp("m") / "net", {"CARETRACE_PATIENT_NOTICE": NOTICE}
+    with running_network(folder, "--nodes", "3", "--engine", "raft", environment=settings) as running:
+        prepare(running)
+        yield running
+
+
+def prepare(network: RunningNetwork) -> None:
+    network.enrol()
+    network.ask("staff", "name", "ben", "Dr Ben Osei", "--node", "south")
+    active = {
+        "coding": [{"system": "http://terminology.hl7.org/CodeSystem/allergyintolerance-clinical", "code": "active"}]
+    }
+    allergies = (
+        {"resourceType": "AllergyIntolerance", "id": name, "clinicalStatus": active, "code": {"text": name}}
+        for name in ("Penicillin", "Latex")
+    )
+    import_records(network, "pia", "north", {"name": [{"given": ["Pia"], "family": "Weiss"}]}, *allergies)
+    emergency = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--words", SAID)
+    network.ask(*emergency, "--as", "ben", "--node", "south")
+    network.settle()
+
+
+def pages_of(network: RunningNetwork) -> str:
+    return next(node["pages"] for node in network.ask("testnet", "status")["nodes"] if node["name"] == "north")
+
+
+def test_each_request_ends_with_its_answer_on_the_patients_screen(network: RunningNetwork) -> None:
+    with browsing() as phone:
+        sign_in(phone, pages_of(network), network, "pia")
         phone.resize(*PHONE)
         complain(phone)
         ask_about(phone, "Penicillin", ".correct", "I am allergic to sulfonamides, not to penicillin.")
@@ -42,22 +72,62 @@ def test_each_request_ends_with_its_answer_on_the_patients_screen(tmp_path: Path
         read_the_answers(phone, network)
 
 
-def prepare(network: RunningNetwork) -> str:
-    """Return the address of the patient's pages."""
-    network.enrol()
-    network.ask("staff", "name", "ben", "Dr Ben Osei", "--node", "south")
-    active = {
-        "coding": [{"system": "http://terminology.hl7.org/CodeSystem/allergyintolerance-clinical", "code": "active"}]
-    }
-    allergies = (
-        {"resourceType": "AllergyIntolerance", "id": name, "clinicalStatus": active, "code": {"text": name}}
-        for name in ("Penicillin", "Latex")
+def test_a_patient_gets_a_notice_prints_her_file_and_hides_a_topic_from_her_helper(network: RunningNetwork) -> None:
+    pia = network.ask("key", "show", "pia")["did"]
+    network.ask("key", "new", "dora", "--no-passphrase")
+    network.ask("patient", "register", "--as", "dora", "--node", "north")
+    network.ask(
+        *["patient", "delegate", "--to", "dora", "--scope", "read", "--until", "30d", "--as", "pia", "--node", "north"]
     )
-    import_records(network, "pia", "north", {"name": [{"given": ["Pia"], "family": "Weiss"}]}, *allergies)
-    emergency = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--words", SAID)
-    network.ask(*emergency, "--as", "ben", "--node", "south")
+    network.ask(
+        *["consent", "grant", "--to", "ben", "--purpose", "TREAT", "--until", "30d", "--as", "pia", "--node", "north"]
+    )
+    told = {"patient": pia, "look_time": "2026-03-01T02:47:00Z", "words": "We have spoken to the employee."}
+    network.node("south").post("/v1/officer/notice", told, Json)
     network.settle()
-    return next(node["pages"] for node in network.ask("testnet", "status")["nodes"] if node["name"] == "north")
+    with browsing() as phone:
+        sign_in(phone, pages_of(network), network, "dora")
+        phone.resize(*PHONE)
+        phone.see("[data-news=unjustified]", "About Pia Weiss")
+        phone.press("#family summary")
+        phone.press("#family button", "Pia")
+        phone.see("#acts")
+        complain(phone)
+    with browsing() as phone:
+        sign_in(phone, pages_of(network), network, "pia")
+        phone.resize(*PHONE)
+        phone.press("[data-news=unjustified] a")
+        phone.see("[data-message=unjustified]", "We have spoken to the employee")
+        phone.see("[data-message=complaint]", "from somebody who acts for you")
+        check(phone)
+        print_the_file(phone)
+        phone.press("#foot a", "Help")
+        phone.press("summary", "My phone is lost")
+        assert phone.run("return document.querySelector('#notice').href") == NOTICE
+        check(phone)
+        phone.run("location.hash = 'helpers'")
+        phone.press("summary", "Hide a topic")
+        check(phone)
+        phone.press(".hide-topic button")
+        phone.see("#said", "Hidden from this person: Mental health")
+    hiding = network.ask("consent", "list", "--patient", "pia", "--node", "north")["consents"][0]
+    assert hiding["kind"] == "exclusion"
+    assert hiding["provision"]["practitioners"] == [network.ask("key", "show", "dora")["did"]]
+
+
+def print_the_file(phone: Browser) -> None:
+    phone.press("nav a", "Records")
+    phone.press("main a", "Take my records with me")
+    phone.press("#to-document")
+    phone.press("#make")
+    phone.see("#document h2", "Health records of Pia Weiss")
+    phone.see("#document #records", "Penicillin")
+    assert "Acts for the patient" in phone.see("#document #rules", "Dr Ben Osei")
+    phone.see("#document #looks", "Dr Ben Osei opened your records without asking you")
+    check(phone)
+    phone.command("Emulation.setEmulatedMedia", media="print")
+    assert not re.search("Make the document|false|undefined|null", phone.see("main", "Penicillin"))
+    phone.resize(*PHONE)
 
 
 def complain(phone: Browser) -> None:

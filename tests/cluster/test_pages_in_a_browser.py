@@ -433,7 +433,8 @@ def take_everything_along(phone: Browser, folder: Path) -> None:
     (saved,) = folder.glob("health-records-*.json")
     bundle = json.loads(saved.read_text("utf-8"))
     # Each record has its resource, its bytes and its proof. They were registered together, so they share one receipt.
-    assert (bundle["resourceType"], len(bundle["entry"])) == ("Bundle", 3 * 18 + 1)
+    assert (bundle["resourceType"], len(bundle["entry"])) == ("Bundle", 3 * 18 + 2)
+    assert bundle["entry"][0]["resource"]["name"] == [{"text": "Ives Dummett"}]
     changed = folder / "changed.json"
     changed.write_text(saved.read_text("utf-8").replace('"final"', '"amended"', 1), "utf-8")
 

@@ -85,3 +85,15 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
         phone.press("[name=use][value=none]")
         save(phone, "No study may use your records by a rule")
         assert joined(network) == set()
+
+        single = approved_on(network)
+        open_page(phone)
+        phone.press("#open-studies summary")
+        check(phone)
+        phone.press(f"#join-{single}")
+        phone.press(f"#join-{single}-sure")
+        phone.see(f"#leave-{single}")
+        consents = network.ask("consent", "list", "--patient", "hedda", "--node", "north")["consents"]
+        assert [each["provision"]["categories"] for each in consents if single in each["provision"]["studies"]] == [
+            ["laboratory"]
+        ]

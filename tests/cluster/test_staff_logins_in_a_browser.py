@@ -227,7 +227,7 @@ def judge(pc: Browser) -> None:
     pc.press("[data-case] a")
     pc.see("td", "in an emergency")
     check(pc)
-    pc.press("nav a", "Readings")
+    pc.press("main a", "Readings")
     pc.see("[data-finding=here]", "Dr Kenji Ito")
     check(pc)
     pc.press("nav a", "Emergencies")

@@ -72,13 +72,16 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
         officer.press("[data-case] .grave")
         officer.see("#said", "Your decision is recorded")
 
-        officer.press("nav a", "Readings")
-        assert "1 laboratory result" in officer.see("[data-finding=here]", "A physician at South Hospital")
-        check(officer)
         officer.press("nav a", "Access log")
-        officer.press("main a", "Disclosures")
-        officer.write("[name=code]", patient)
-        officer.press("form button")
+        officer.press("main a", "Readings")
+        reading = officer.see("[data-finding=here]", "A physician at South Hospital")
+        assert "1 laboratory result" in reading
+        assert "Emergency" in reading
+        check(officer)
+        officer.press("main a", "Patients")
+        officer.write("[name=text]", patient)
+        officer.press("#find button")
+        officer.press("#found a[href^='#disclosures']")
         officer.see("td", "in an emergency")
         check(officer)
         officer.press("nav a", "Inbox")
@@ -100,8 +103,9 @@ def test_an_officer_judges_an_emergency_and_lists_who_read_a_patients_records(ne
 
 def emergencies_to_judge(network: RunningNetwork, node: str) -> int:
     network.settle()
-    with httpx.Client(transport=httpx.HTTPTransport(uds=str(network.folder / node / "run/node.sock"))) as client:
-        return client.get("http://node/v1/officer/inbox", timeout=PATIENCE_S).json()["emergencies"]
+    transport = httpx.HTTPTransport(uds=str(network.folder / node / "run/node.sock"))
+    with httpx.Client(transport=transport, timeout=PATIENCE_S) as client:
+        return client.get("http://node/v1/officer/inbox").json()["emergencies"]
 
 
 def watch_the_network(operator: Browser, proposal: str, height: int) -> None:

@@ -102,6 +102,11 @@ def test_each_door_shows_its_role_something_of_the_week(network: RunningNetwork)
         for role, words in shown.items():
             browser.open(doors[role])
             browser.see("main[data-page]", words)
+        browser.open(doors["patient"])
+        browser.see("[data-news=complaint]", "has answered")
+        browser.press("[data-news=recall] a")
+        browser.see("[data-message=recall]", "Metformin tablets 500 mg")
+        browser.see("[data-message=complaint]", "You are right to ask")
         assert browser.complaints() == []
 
         open_tour(browser, address_of(network))

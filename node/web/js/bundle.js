@@ -45,14 +45,23 @@ const extensionOf = ({ member, cause, types, as_of: asOf, records = [] }) => ({
     ...asOf ? [{ url: 'asOf', valueInstant: asOf }] : [], ...records.map((record) => ({ url: 'record', valueString: record }))],
 });
 
-/** The `gaps` are in `meta`, because every entry must have a proof. */
-export function bundleOf(patient, records, gaps = []) {
+/** The only entry without a proof. The ledger knows no names. */
+const patientEntry = (patient, name, birthDate) => ({
+  fullUrl: patient,
+  resource: {
+    resourceType: 'Patient', identifier: [{ system: 'urn:ietf:rfc:3986', value: patient }],
+    ...name && { name: [{ text: String(name) }] }, ...birthDate && { birthDate: String(birthDate) },
+  },
+});
+
+/** The `gaps` are in `meta`, because every entry but the Patient must have a proof. */
+export function bundleOf(patient, records, gaps = [], { name = '', birth_date: birthDate = '' } = {}) {
   // Records that were registered together have one receipt, and a Bundle has no name twice.
   const entries = new Map(records.flatMap(entriesOf).map((entry) => [entry.fullUrl, entry]));
   return {
     resourceType: 'Bundle', ...gaps.length > 0 && { meta: { extension: gaps.map(extensionOf), tag: [SUBSETTED] } },
     type: 'collection', timestamp: new Date().toISOString(),
-    identifier: { system: 'urn:ietf:rfc:3986', value: patient }, entry: [...entries.values()],
+    identifier: { system: 'urn:ietf:rfc:3986', value: patient }, entry: [patientEntry(patient, name, birthDate), ...entries.values()],
   };
 }
 
@@ -69,7 +78,8 @@ export async function checkBundle(bundle, verify) {
     const key = unhex(extension.find(({ url }) => url === KEY).valueString);
     const isShown = JSON.stringify(resourceIn(content)) === JSON.stringify(found.get(RECORD + record))
       || found.get(RECORD + record)?.data === base64(content);
-    const isSame = isShown && same(blake2b(content, { key, dkLen: 32 }), commitment);
+    // Attack: a further source makes an invented entry count as proven.
+    const isSame = isShown && entity.length === 2 && same(blake2b(content, { key, dkLen: 32 }), commitment);
     if (!isSame) throw new Trouble('record.commitment_mismatch', `${record} is not what the ledger commits to`);
     for (const each of [url, RECORD + record, ...entity.map(({ what }) => what.reference)]) proven.add(each);
     return record;
@@ -77,7 +87,9 @@ export async function checkBundle(bundle, verify) {
   // Attack: beside what is proven stands something else, or the same name twice with another content.
   const isProven = ({ fullUrl, resource }) => proven.has(fullUrl)
     && (resource === found.get(fullUrl) || JSON.stringify(resource) === JSON.stringify(found.get(fullUrl)));
-  if (!checked.length || !bundle.entry.every(isProven)) {
+  const [first] = bundle.entry;
+  const hasPatient = JSON.stringify(first) === JSON.stringify(patientEntry(bundle.identifier?.value, first?.resource.name?.[0]?.text, first?.resource.birthDate));
+  if (!checked.length || !bundle.entry.slice(hasPatient ? 1 : 0).every(isProven)) {
     throw new Trouble('record.commitment_mismatch', 'a record without a proof');
   }
   return [...new Set(checked)];

@@ -24,6 +24,7 @@ async function ofRecord({ me, names, offers }, record) {
  */
 async function ofFile({ me }, { patient, hospital }) {
   const records = (await getAll(me, '/v1/records', { patient }, 'records', 'before')).filter((each) => each.present_custodian === hospital);
+  /** @type {string[]} */
   const states = records.map(({ erasure, holders }) =>
     (!erasure ? 'open' : !holders.length ? 'destroyed' : erasure === 'complete' ? 'retained' : 'waiting'));
   return ['destroyed', 'retained', 'waiting', 'open'].filter((state) => states.includes(state)).map((state) =>

@@ -6,6 +6,8 @@ import { words, wordsWith } from '../words/words.js';
 import { may } from './acting.js';
 import { codeField } from './codes.js';
 import { naming } from './naming.js';
+import { exclude } from './private.js';
+import { TOPICS } from './topics.js';
 import { choice, doing, h, lead, nothing, say, several, summary, sure } from './view.js';
 
 const SCOPES = ['read', 'consent', 'care-team'];
@@ -36,7 +38,20 @@ function card(here, each) {
       h('p', { class: 'soft' }, may(each.scopes.map((scope) => words(`scope.${scope}`)), each.until)),
       each.attested_by.length > 0 && h('p', { class: 'soft' }, words('helpers.guardian', { hospitals: names.hospitals(each.attested_by) }))),
     sure(`end-${each.delegate.slice(-6)}`, words('allowed.takeBack'), words('allowed.sure'), end),
+    each.scopes.includes('read') && summary(words('helpers.hide'), hiding(here, each.delegate)),
     names.isUnnamed(each.delegate) && naming(here, each.delegate));
+}
+
+function hiding(here, delegate) {
+  const hide = doing(async ({ elements: { topic } }) => {
+    say(words('app.signing'));
+    const notes = await exclude(here, TOPICS.find(({ name }) => name === topic.value), false, [delegate]);
+    say([words('helpers.hidden', { topic: words(`topic.${topic.value}`) }), ...notes].join(' '), notes.length > 0);
+  });
+  return h('form', { class: 'stack hide-topic', onsubmit: hide },
+    h('label', { class: 'field' }, words('helpers.topic'),
+      h('select', { name: 'topic' }, TOPICS.map(({ name }) => h('option', { value: name }, words(`topic.${name}`))))),
+    h('p', { class: 'soft' }, words('helpers.hideLimits')), h('button', { class: 'main' }, words('helpers.hideNow')));
 }
 
 function adding(here) {

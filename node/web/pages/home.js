@@ -1,4 +1,5 @@
 // A patient's first page: what needs an answer, who looked this week, what is new, and who has access.
+import { updatePerson } from '../js/keyring.js';
 import { get, getAll, nowS } from '../js/node.js';
 import { day, hasWords, listed, locale, number, words, wordsWith } from '../words/words.js';
 import { badge, personOf } from './activity/cards.js';
@@ -8,7 +9,7 @@ import { summarized } from './activity/visits.js';
 import { loadWeek, WEEK_MS } from './activity/week.js';
 import { actorsOf, isStanding, isToRead } from './names.js';
 import { html, omitted } from './template.js';
-import { icon } from './view.js';
+import { doing, icon } from './view.js';
 
 /** @typedef {import('./activity/visits.js').Line} Line */
 
@@ -38,7 +39,7 @@ export async function show(here) {
   return html`
     <h1>${names.patientName(patient) || (patient === me.did && me.name) || words('home.title')}</h1>
     <div class="home">
-      ${news}
+      ${news}${me.mayHaveLostPhone && patient === me.did ? lostPhone(here) : omitted}
       ${tasks.length ? html`<section id="tasks" class="tasks"><h2 class="heard">${words('home.tasks')}</h2><ul>${tasks}</ul></section>` : omitted}
       <section id="week">
         <h2 class="answer">${headline(week)}</h2>
@@ -54,8 +55,22 @@ export async function show(here) {
     </div>`;
 }
 
-/** @param {{ people: unknown[], isWhole: boolean }} week */
-function headline({ people: { length: count }, isWhole }) {
+/** @param {any} here */
+function lostPhone(here) {
+  const no = doing(async () => {
+    here.me.mayHaveLostPhone = false;
+    if (here.isKept) await updatePerson(here.me);
+    await here.show();
+  });
+  return html`<section class="card tight" id="lost-phone"><h2>${words('home.lostPhone')}</h2><p>${words('home.lostPhoneWhy')}</p>
+    <p class="row"><a class="button main" href="#openers/lost">${words('home.lostPhoneYes')}</a><button @click=${no}>${words('home.lostPhoneNo')}</button></p></section>`;
+}
+
+/** @param {{ people: { newest: Line }[], isWhole: boolean }} week */
+function headline({ people, isWhole }) {
+  // A hospital that keeps a copy, or lists records, is in the list but is no person.
+  const count = people.filter(({ newest: { origin, actor } }) => origin === 'ehr' || actor.startsWith('did:')).length;
+  if (!count && people.length && isWhole) return words('home.onlyHospitals');
   if (!count) return words(isWhole ? 'home.nobody' : 'home.nobodyKnown');
   return words(isWhole ? 'home.looked' : 'home.lookedAtLeast', { count });
 }

@@ -136,6 +136,10 @@ export class Names {
   patientName(did) {
     return this.#patients.get(did)?.name ?? null;
   }
+  /** The `name` and `birth_date` that a patient's hospital has told. */
+  nameOnFile(did) {
+    return this.#patients.get(did) ?? {};
+  }
   hasPatient(did) {
     return this.#patients.has(did);
   }

@@ -21,6 +21,12 @@ export async function show(here) {
   if (me.sheet) return printing(here, kept);
   const [openers, canPasskey, { hasReplaced }] = [openersOf(me, kept), await hasPasskeys(), me];
   if (hasReplaced) await note(here, { hasReplaced: false });
+  // Home leads here when a phone is lost. Then the new key is the only question.
+  if (here.argument === 'lost' && !me.next && !hasReplaced) {
+    const form = replacing(here, kept.kept_here && canPasskey);
+    form.querySelector('details').open = true;
+    return [h('h1', {}, words('page.openers')), h('div', { class: 'part' }, form)];
+  }
   return [
     h('h1', {}, words('page.openers')), lead(words('openers.lead')),
     h('div', { class: 'stack' },

@@ -94,11 +94,12 @@ async function consentsOf(here) {
  * @param {any} here
  * @param {Topic} topic
  * @param {boolean} emergency
+ * @param {string[]} people those from whom it is hidden; none means everybody
  */
-async function exclude(here, { labels, categories }, emergency) {
+export async function exclude(here, { labels, categories }, emergency, people = []) {
   const { me, network, names, patient } = here;
   // Without actions it covers all. Otherwise other hospitals could still keep copies.
-  const draft = provision({ effect: 'deny', actions: [], categories, tags: labels.map(placeholder) });
+  const draft = provision({ effect: 'deny', actions: [], practitioners: people.map(parseDid), categories, tags: labels.map(placeholder) });
   const { provision: written, notCovered, allShut } = labels.length ? await withTags(here, draft) : { provision: draft, notCovered: [], allShut: [] };
   await commit(me, network, 'consent.exclude', { provision: written, emergency, patient: patient === me.did ? null : parseDid(patient), dated: null });
   return [notCovered.length > 0 && words('private.notCovered', { hospitals: names.hospitals(notCovered) }),

@@ -1,10 +1,11 @@
 // Research: a patient answers three questions, and sees each study that may use their records or has received some.
 import { LETTERS, rawId, typedId } from '../js/bytes.js';
-import { get, getAccesses, getAll } from '../js/node.js';
+import { grant } from '../js/ledger.js';
+import { get, getAccesses, getAll, nowS } from '../js/node.js';
 import { fetchFile, GENERAL, joinedIn, MEDICAL, NO_PROFIT, setRule, withdraw } from '../js/research.js';
 import { day, listed, words } from '../words/words.js';
 import { hasRead, isStanding, namedKinds } from './names.js';
-import { choice, doing, h, lead, nothing, part, say, several, sure } from './view.js';
+import { choice, doing, h, lead, nothing, part, say, several, summary as fold, sure } from './view.js';
 
 /**
  * @typedef {import('../js/research.js').Answers} Answers
@@ -37,12 +38,32 @@ export async function show(here) {
     const lines = given.filter((line) => line.study === about.study);
     return takesPart || isGranted || hasLeft || lines.length ? [card(here, about, { takesPart, isGranted, hasLeft, lines, consents: standing })] : [];
   });
+  const others = all.filter(({ study, status, end }) => ['open', 'approved'].includes(status) && Date.parse(end) > nowS() * 1000
+    && !joined.has(study) && !granted.includes(study) && !left.has(study));
   return [
     h('h1', {}, words('page.research')), lead(words('research.lead')), h('p', { class: 'card', id: 'research-facts' }, words('research.facts')),
     questions(here, said.rule?.status === 'set', file.rule ?? ruleSaid(said.rule)),
     part(words('research.studies')), h('div', { class: 'stack' }, cards.length ? cards : nothing(words('research.none'))),
     !accesses.isWhole && h('p', { class: 'soft' }, words('seen.newer')),
+    others.length > 0 && h('div', { class: 'part', id: 'open-studies' }, fold(words('research.open', { number: others.length }),
+      h('div', { class: 'stack' }, h('p', { class: 'soft' }, words('research.joinFacts')), others.map((about) => offer(here, about))))),
   ];
+}
+
+/**
+ * A study that the patient can join by itself, with a consent for just what it uses.
+ * @param {Here} here
+ * @param {any} about
+ */
+function offer(here, about) {
+  const { study, categories, end } = about;
+  const join = doing(async () => {
+    say(words('app.signing'));
+    await grant(here.me, here.network, { studies: [rawId(LETTERS.study, study)], purposes: ['HRESCH'], categories, until: Math.floor(Date.parse(end) / 1000) });
+    await here.show();
+    say(words('research.joined'));
+  });
+  return studyCard(here.names, about, [], sure(`join-${study}`, words('research.join'), words('research.joinSure'), join));
 }
 
 /**

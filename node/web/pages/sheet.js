@@ -14,6 +14,8 @@ export async function show(here) {
     // Somebody who cannot make a passkey is signed in all the same.
     const failure = passkey?.checked && await addPasskey(here, me, secrets).then(() => null, (error) => error);
     for (const secret of [secrets.signing, secrets.sealing]) secret.fill(0);
+    // Home then asks whether a lost phone is still signed in.
+    Object.assign(me, { mayHaveLostPhone: me.kind === 'patient' });
     const isKept = await here.enter(me, null);
     if (failure && failure.code !== 'passkey.exists') say(words('sheet.noPasskey', { why: troubleWords(failure) }), true);
     else say(words(isKept ? 'welcome.doneAs' : 'welcome.doneUnkept', { name: me.name }));

@@ -7,7 +7,7 @@ import { words } from '../words/words.js';
 import { gapLines, gapWarning, overviewOf } from './gaps.js';
 import { ownPurpose } from './my_records.js';
 import { failures, openRecords } from './record_list.js';
-import { doing, h, lead, nothing, present, save, say, summary, troubleWords } from './view.js';
+import { doing, h, lead, menuItem, nothing, present, save, say, summary, troubleWords } from './view.js';
 
 const AT_ONCE = 64;
 const CAUSES = new Map([['custodian.unreachable', 'unreachable'], ['record.damaged', 'lost'], ['record.not_held', 'lost']]);
@@ -27,7 +27,8 @@ export async function show(here) {
   }
   await draw(first);
   const warning = gapWarning(here, here.patient, first, (overview) => draw(overview).catch((error) => say(troubleWords(error), true)));
-  return [h('h1', {}, words('page.take')), lead(words('take.lead')), ...warning, place];
+  return [h('h1', {}, words('page.take')), lead(words('take.lead')), ...warning, place,
+    h('ul', { class: 'card menu part' }, menuItem('document', words('take.document')))];
 }
 
 function offer(here, records, told) {
@@ -55,7 +56,8 @@ async function take(here, told) {
   // A file without records looks like a patient without any.
   if (!read.length) throw failed[0]?.error ?? new Trouble('record.not_found', 'no record is left');
   const records = read.map((record) => ({ ...record, ...here.opened.get(record.record), hospital: names.hospital(record.custodian) }));
-  const bundle = bundleOf(patient, records, [...incomplete, ...failed.map(gapOf)]);
+  await names.lookPatients([patient]);
+  const bundle = bundleOf(patient, records, [...incomplete, ...failed.map(gapOf)], names.nameOnFile(patient));
   save(utf8(JSON.stringify(bundle)), `health-records-${patient.slice(-6)}.json`, 'application/fhir+json');
   told.replaceChildren(h('p', { id: 'taken' }, words('take.done', { count: read.length })), ...failures(here, failed));
   if (incomplete.length) told.append(h('p', { role: 'alert' }, words('take.incomplete')), ...gapLines(here, incomplete));

@@ -57,7 +57,7 @@ export function show({ network, names }) {
         const { checkBundle } = await import('../js/bundle.js');
         const records = await checkBundle(bundle, (receipt) => verified(receipt, network));
         result.replaceChildren(h('section', { class: 'card tight', id: 'genuine' }, h('h2', {}, words('verify.good')),
-          h('p', {}, words('verify.bundle', { count: records.length }))));
+          h('p', {}, words('verify.bundle', { count: records.length })), h('p', { class: 'soft' }, words('verify.bundleName'))));
         return;
       }
       if (isOfKind(data, 'trail')) {

@@ -66,6 +66,31 @@ function inWords(file, record) {
 }
 
 /**
+ * @param {RecordFile} file
+ * @param {string} record
+ * @param {any} resource
+ */
+function headingOf(file, record, resource) {
+  const { title, moment } = readable(resource ?? {});
+  // A resource without a name has only its type as a title, which is a word for programs.
+  const name = title !== resource?.resourceType && title;
+  return [name, moment && stated(moment), file.here.names.hospital(file.listed.get(record).custodian)].filter(Boolean).join(', ');
+}
+
+/**
+ * A record for paper: its facts, or its text. It says so if it has a file that cannot be printed.
+ * @param {RecordFile} file
+ * @param {string} record
+ */
+export function printedRecord(file, record) {
+  const { content } = file.here.opened.get(record);
+  const resource = resourceShown(content);
+  const texts = resource ? readable(resource).attachments.map((/** @type {any} */ { base64, type }) => textOf(base64, type)) : [textOf(content)];
+  return h('div', { class: 'printed-record' }, h('h4', {}, headingOf(file, record, resource)), resource ? inWords(file, record) : null,
+    texts.map((/** @type {string} */ text) => (text ? h('p', { class: 'written' }, text) : h('p', { class: 'soft' }, words('document.notPrinted')))));
+}
+
+/**
  * The requests that a patient, or somebody who acts for them, can send about a record.
  * @param {RecordFile} file
  * @param {string} record
@@ -90,10 +115,7 @@ function requestButtons({ here, patient }, record, title) {
 function recordOf(file, record, isOpen) {
   const { content } = file.here.opened.get(record);
   const resource = resourceShown(content);
-  const { title, moment } = readable(resource ?? {});
-  // A resource without a name has only its type as a title, which is a word for programs.
-  const name = title !== resource?.resourceType && title;
-  const heading = [name, moment && stated(moment), file.here.names.hospital(file.listed.get(record).custodian)].filter(Boolean).join(', ');
+  const heading = headingOf(file, record, resource);
   const body = h('div', { class: 'stack' });
   const actions = () => h('p', { class: 'row' }, requestButtons(file, record, heading),
     h('button', { onclick: () => save(content, record.slice(0, 12)) }, words('whole.save')));

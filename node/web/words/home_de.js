@@ -52,4 +52,9 @@ export default {
   'home.noMessages': 'Ihre Mitteilungen konnten nicht geladen werden.',
   'home.messages': 'Beschweren Sie sich, oder lassen Sie etwas berichtigen oder löschen.',
   'home.toMessages': 'Anfragen und Antworten',
+  'home.onlyHospitals': 'Diese Woche ist keine Person aufgeführt, nur Krankenhäuser',
+  'home.lostPhone': 'Ist Ihr Telefon verloren?',
+  'home.lostPhoneWhy': 'Sie haben sich mit Ihrem Wiederherstellungscode angemeldet. Ein verlorenes Telefon bleibt angemeldet, bis Sie es aussperren.',
+  'home.lostPhoneYes': 'Ja, aussperren',
+  'home.lostPhoneNo': 'Nein, ich habe es noch',
 };

@@ -52,4 +52,9 @@ export default {
   'home.noMessages': 'Your messages could not be loaded.',
   'home.messages': 'Complain, or have something corrected or erased.',
   'home.toMessages': 'Requests and answers',
+  'home.onlyHospitals': 'No person is listed for this week, only hospitals',
+  'home.lostPhone': 'Is your phone lost?',
+  'home.lostPhoneWhy': 'You signed in with your recovery code. A lost phone stays signed in until you lock it out.',
+  'home.lostPhoneYes': 'Yes, lock it out',
+  'home.lostPhoneNo': 'No, I still have it',
 };

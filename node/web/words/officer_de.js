@@ -91,7 +91,6 @@ export default {
   'tab.people': 'Personal',
   'tab.breach': 'Verletzung',
   'tab.reviews': 'Prüfungen',
-  'tab.disclosures': 'Auskunft',
   'tab.deliveries': 'Lieferungen',
 
   'officer.find': 'Suchen',
@@ -239,7 +238,6 @@ export default {
   'tile.cases': 'Offene Fälle',
   'tile.late': 'Überfällig',
 
-  'disclosures.byName': 'Nach Name oder Nummer suchen',
 
   'deliveries.lead': 'Die Tage, von denen Ihre Systeme ihr Protokoll geliefert haben, und die importierten Dateien.',
   'deliveries.none': 'Es wurde keine Datei importiert.',
@@ -313,4 +311,5 @@ export default {
   'noted.requests': '{who} sah Anfragen von:',
   'noted.answer': '{who} beantwortete eine Anfrage von:',
   'noted.notice': '{who} sandte einen Hinweis an:',
+  'tab.readings': 'Lesezugriffe',
 };

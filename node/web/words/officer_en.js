@@ -91,7 +91,6 @@ export default {
   'tab.people': 'Staff',
   'tab.breach': 'Breach',
   'tab.reviews': 'Reviews',
-  'tab.disclosures': 'Disclosures',
   'tab.deliveries': 'Deliveries',
 
   'officer.find': 'Find',
@@ -239,7 +238,6 @@ export default {
   'tile.cases': 'Open cases',
   'tile.late': 'Overdue',
 
-  'disclosures.byName': 'Find a patient by name or number',
 
   'deliveries.lead': 'The days of which your systems have sent their log, and the files that were imported.',
   'deliveries.none': 'No file was imported.',
@@ -313,4 +311,5 @@ export default {
   'noted.requests': '{who} saw requests of:',
   'noted.answer': '{who} answered a request of:',
   'noted.notice': '{who} sent a notice to:',
+  'tab.readings': 'Readings',
 };

@@ -83,4 +83,9 @@ export default {
   'trouble.labels.old_release': 'Ihr eigenes Krankenhaus nutzt ein älteres CareTrace, das dies von einer Webseite aus nicht kann. Fragen Sie das Krankenhaus.',
   'trouble.labels.lost': 'Ihr Krankenhaus hat den Schlüssel Ihrer Themen verloren. Ihre Sperren gelten weiter. Bitten Sie das Krankenhaus um Hilfe.',
   'trouble.labels.bad_answer': 'Die Antwort kam nicht von Ihrem eigenen Krankenhaus. Versuchen Sie es auf der Seite Ihres eigenen Krankenhauses.',
+  'helpers.hide': 'Ein Thema vor dieser Person verbergen',
+  'helpers.topic': 'Thema',
+  'helpers.hideLimits': 'Die Person sieht, dass etwas verborgen ist, aber nicht was. Die Krankenhäuser erkennen ein Thema an Codes und Wörtern und können einen Eintrag übersehen.',
+  'helpers.hideNow': 'Verbergen',
+  'helpers.hidden': 'Vor dieser Person verborgen: {topic}. Unter „Freigaben“ können Sie das zurücknehmen.',
 };

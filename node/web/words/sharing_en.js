@@ -83,4 +83,9 @@ export default {
   'trouble.labels.old_release': 'Your own hospital uses an older CareTrace, which cannot do this from a web page. Ask the hospital.',
   'trouble.labels.lost': 'Your hospital has lost the key of your topics. Your exclusions stay in force. Ask the hospital for help.',
   'trouble.labels.bad_answer': 'The answer did not come from your own hospital. Try again on the page of your own hospital.',
+  'helpers.hide': 'Hide a topic from this person',
+  'helpers.topic': 'Topic',
+  'helpers.hideLimits': 'They can see that something is hidden, but not what. The hospitals recognise a topic by codes and words, and can miss a record.',
+  'helpers.hideNow': 'Hide it',
+  'helpers.hidden': 'Hidden from this person: {topic}. You can take that back under Sharing.',
 };

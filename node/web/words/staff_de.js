@@ -4,7 +4,6 @@ export default {
   'page.readings': 'Wer hat was gelesen?',
   'page.disclosures': 'Auskunft für Patienten',
   'nav.judge': 'Notfälle',
-  'nav.readings': 'Zugriffe',
   'nav.network': 'Netz',
   'page.desk': 'Empfang',
   'nav.desk': 'Empfang',
@@ -65,7 +64,6 @@ export default {
   'judge.by': '{hospitals}, bis zum {day}',
 
   'disclosures.lead': 'Zeigt, wer eine Akte über CareTrace gelesen hat, zum Ausdrucken und Mitgeben.',
-  'disclosures.show': 'Liste anzeigen',
   'disclosures.none': 'Für diesen Code ist kein Zugriff anderer über CareTrace aufgeführt.',
   'disclosures.scope': 'Zugriffe über CareTrace für diesen Code, wie der Knoten dieses Krankenhauses sie aufführt. Stand: {time}. Zugriffe im eigenen System eines Krankenhauses stehen hier nicht. Diese Liste ist kein Beweis, dass nichts fehlt.',
   'disclosures.onlyOurs': 'Diese Person ist hier nicht angemeldet. Die Liste enthält nur die Zugriffe, die dieses Krankenhaus betreffen. Ihr eigenes Krankenhaus hat alle.',

@@ -4,7 +4,6 @@ export default {
   'page.readings': 'Who read what',
   'page.disclosures': 'Who read a patient\'s records',
   'nav.judge': 'Emergencies',
-  'nav.readings': 'Readings',
   'nav.network': 'Network',
   'page.desk': 'Desk',
   'nav.desk': 'Desk',
@@ -65,7 +64,6 @@ export default {
   'judge.by': '{hospitals}, by {day}',
 
   'disclosures.lead': 'Lists who has read a patient\'s records through CareTrace, to print and hand out.',
-  'disclosures.show': 'Show the list',
   'disclosures.none': 'No reading by others through CareTrace is listed for this code.',
   'disclosures.scope': 'Readings through CareTrace for this code, as this hospital\'s node lists them up to {time}. Readings in a hospital\'s own system are not listed. This list is no proof that nothing is missing.',
   'disclosures.onlyOurs': 'This patient is not registered here. The list has only the readings that concern this hospital. The patient\'s own hospital has all of them.',

@@ -14,6 +14,7 @@ export default {
   'tour.chapter.own_log': 'Das Protokoll der Station',
   'tour.chapter.consent': 'Eine Einwilligung und Abrufe',
   'tour.chapter.emergency': 'Ein Notfall',
+  'tour.chapter.request': 'Eine Anfrage und ihre Antwort',
   'tour.chapter.recall': 'Ein zurückgerufenes Medikament',
 
   'tour.doors': 'Als Testperson anmelden',

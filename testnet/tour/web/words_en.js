@@ -14,6 +14,7 @@ export default {
   'tour.chapter.own_log': 'The log of the ward',
   'tour.chapter.consent': 'A consent and reads',
   'tour.chapter.emergency': 'An emergency',
+  'tour.chapter.request': 'A request and its answer',
   'tour.chapter.recall': 'A recalled medicine',
 
   'tour.doors': 'Sign in as a test person',

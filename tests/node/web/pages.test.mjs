@@ -23,6 +23,7 @@ const PROVISION = {
   practitioners: [], members: ['north'], roles: [], care_teams: [], studies: [], categories: [], records: [], tags: [], provisions: [],
   days: { start: null, end: null }, period: { start: null, end: null },
 };
+const { privateKey: signing } = await crypto.subtle.generateKey('Ed25519', false, ['sign']);
 
 /** Draw a page for somebody; `answers` has what the node answers for each address without its query, or makes it. */
 async function page(name, answers, more = {}) {
@@ -33,7 +34,7 @@ async function page(name, answers, more = {}) {
     return answer instanceof Response ? answer : new Response(JSON.stringify(answer));
   };
   // Staff sign no requests, which are no matter here.
-  const me = { kind: 'staff', did: PIA, member: 'north' };
+  const me = { kind: 'staff', did: PIA, member: 'north', signing };
   const { show } = await load(`pages/${name}.js`);
   return drawn(await show({ me, names: new Names(me, [NORTH]), hospitals: { member: 'north', hospitals: [NORTH] }, patient: PIA, argument: '', offers: () => true, ...more }));
 }
@@ -170,7 +171,25 @@ test('a patient can stop those who may read now, and sees since when others may 
 
 const home = (answers) => page('home', {
   ...nobody, ...own, '/v1/status': status, '/v1/records': { records: [] }, [`/v1/people/${PIA}/represented`]: { patients: [] },
-  '/v1/looks/summary': { groups: [], complete: true, patients: [PIA], logs: [] }, ...answers,
+  '/v1/looks/summary': { groups: [], complete: true, patients: [PIA], logs: [] },
+  '/v1/messages/list': { messages: [], unanswered: [] }, ...answers,
+});
+
+test('the first page has a recall first and for 30 days, an answer until it is seen, and names a silent hospital', async () => {
+  const message = (kind, days, more) => ({ kind, hospital: 'north', patient: PIA, time: new Date(Date.now() - days * 86_400_000).toISOString(), ...more });
+  const messages = [message('complaint', 1, { author: PIA, is_new: true }), message('erasure', 1, { author: PIA }), message('recall', 29),
+    message('recall', 31, { hospital: 'south' })];
+  const drawing = await home({ '/v1/messages/list': { messages, unanswered: ['south'] } });
+  assert.match(drawing.all('.tasks li').map(({ wording }) => wording).join('|'),
+    /^Recall: [^|]*North Hospital[^|]*\|North Hospital has answered a request.\|Messages may be missing[^|]*South Hospital.$/);
+});
+
+test('a hospital that has listed records is not counted as a person', async () => {
+  const listing = (actor) => ({ count: 1, records: {}, newest: {
+    origin: 'ledger', member: 'north', patient: PIA, actor, action: 'list-records', state: 'done', time: '2026-05-01T10:00:00Z' } });
+  const drawing = await home({ '/v1/looks/summary': { groups: [listing('north'), listing(BEN)], complete: true, patients: [PIA], logs: [] } });
+  assert.match(drawing.wording, /1 person looked this week/);
+  assert.equal(drawing.all('.lookers li').length, 2);
 });
 
 test('a patient sees on the first page that somebody wants to replace their key', async () => {
@@ -378,14 +397,12 @@ test('no file is saved if no record could be opened', async () => {
 
 test('a code that is cut off is refused where it was typed', async () => {
   const patients = { [`/v1/practitioners/${PIA}/patients`]: { recent: [], patients: [], next: null } };
-  for (const [name, answers] of [['patient', patients], ['staff/disclosures', {}]]) {
-    const gone = [];
-    const form = (await page(name, answers, { network: {}, go: (...to) => gone.push(to) })).all('form').find(({ id }) => id !== 'search');
-    form.elements.code.value = 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDoo';
-    await form.happens('submit');
-    assert.deepEqual(gone, []);
-    assert.match(document.getElementById('heard').textContent, /a part of it is missing/);
-  }
+  const gone = [];
+  const form = (await page('patient', patients, { network: {}, go: (...to) => gone.push(to) })).all('form').find(({ id }) => id !== 'search');
+  form.elements.code.value = 'did:key:z6MkiTBz1ymuepAQ4HEHYSF1H8quG5GLVVQR3djdX3mDoo';
+  await form.happens('submit');
+  assert.deepEqual(gone, []);
+  assert.match(document.getElementById('heard').textContent, /a part of it is missing/);
 });
 
 test('a clinician sees what they did, each patient by name', async () => {

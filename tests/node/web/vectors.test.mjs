@@ -221,16 +221,22 @@ test('a Bundle proves each record that it holds, and none that was changed', asy
   assert.deepEqual(await checkBundle(copy(), verify), [record]);
   const refused = { code: 'record.commitment_mismatch' };
   const changed = copy();
-  changed.entry[0].resource.status = 'amended';
+  changed.entry[1].resource.status = 'amended';
   await assert.rejects(checkBundle(changed, verify), refused);
-  for (const fullUrl of [`${bundle.entry[0].fullUrl}x`, 'urn:uuid:1', undefined]) {
+  for (const fullUrl of [`${bundle.entry[1].fullUrl}x`, 'urn:uuid:1', undefined]) {
     const added = copy();
-    added.entry.push({ ...added.entry[0], fullUrl });
+    added.entry.push({ ...added.entry[1], fullUrl });
     await assert.rejects(checkBundle(added, verify), refused, fullUrl);
   }
   const twice = copy();
-  twice.entry.unshift({ ...twice.entry[0], resource: { resourceType: 'Observation', status: 'amended' } });
+  twice.entry.unshift({ ...twice.entry[1], resource: { resourceType: 'Observation', status: 'amended' } });
   await assert.rejects(checkBundle(twice, verify), refused);
+  const [padded, sourced] = [copy(), copy()];
+  padded.entry[0].resource.deceasedBoolean = true;
+  sourced.entry.at(-1).resource.entity.push({ what: { reference: 'urn:uuid:1' } });
+  sourced.entry.push({ fullUrl: 'urn:uuid:1', resource: { resourceType: 'Observation', data: '' } });
+  for (const forged of [padded, sourced]) await assert.rejects(checkBundle(forged, verify), refused);
+  assert.deepEqual(await checkBundle({ ...copy(), entry: copy().entry.slice(1) }, verify), [record], 'a file of 0.6.0 has no Patient');
   const ofOthers = { resourceType: 'Bundle', entry: [{ fullUrl: 'urn:uuid:1', resource: { resourceType: 'Observation' } }] };
   await assert.rejects(checkBundle(ofOthers, verify), refused);
 });
@@ -240,6 +246,6 @@ test('records that were registered together share one receipt in their Bundle', 
   const registered = { transaction: 'ab', timeMs: 0, receipt: Uint8Array.of(1) };
   const one = { content: utf8('{"resourceType": "Observation"}'), registered, commitmentKey: new Uint8Array(32), hospital: 'North' };
   const urls = bundleOf('did:key:z6Mk', [{ ...one, record: 'r-a' }, { ...one, record: 'r-b' }]).entry.map(({ fullUrl }) => fullUrl);
-  assert.equal(urls.length, 2 * 4 - 1);
+  assert.equal(urls.length, 2 * 4, 'the Patient, three entries for each record, and one receipt');
   assert.equal(new Set(urls).size, urls.length);
 });

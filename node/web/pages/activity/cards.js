@@ -74,7 +74,7 @@ function standingOf({ consents, delegates, names, offers }, { came, first: { act
  * @param {Visit} visit
  * @param {Person} person
  */
-const sentenceOf = ({ came, first, lines }, { name }) => wordsWith(`seen.${came}`, {
+export const sentenceOf = ({ came, first, lines }, { name }) => wordsWith(`seen.${came}`, {
   who: html`<strong>${name}</strong>`, what: counted(lines.filter(({ same }) => !same)), count: first.said?.count ?? lines.length,
 });
 
@@ -91,7 +91,7 @@ export function personCard(here, visit, isUnfolded) {
       ${badge(here.names, first)}
       <div>
         <p>${sentenceOf(visit, person)}</p>
-        <p class="soft">${person.about && `${person.about} · `}<span class="when">${clock(first.time)}</span> ${blockLink(here, first)}</p>
+        <p class="soft">${person.about && `${person.about} · `}<span class="when">${clock(first.time)}</span></p>
         ${standingOf(here, visit)}
         ${unfolding(words('seen.each'), () => timesOf(here, visit), isUnfolded)}
       </div>

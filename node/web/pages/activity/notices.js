@@ -61,7 +61,8 @@ export async function emergencyCard(here, emergency) {
       ${said ? html`<p class="heard">${words('seen.wrote')}</p><blockquote>${said}</blockquote>` : omitted}
       ${failure ? html`<p class="soft">${words('seen.noReason')}</p>` : omitted}
       <p class="soft">${span} ${words(verdict, judge)}</p>
-      <div class="row spread">${wrongButton(here, emergency)}${blockLink(here, emergency)}</div>
+      <div class="row spread">${wrongButton(here, emergency)}${here.offers('receipt') && emergency.transaction
+    ? html`<a class="to-receipt" href="#receipt/${emergency.transaction}">${words('seen.proof')}</a>` : omitted}</div>
     </article>`;
 }
 

@@ -1,24 +1,19 @@
 // To whom a patient's records were disclosed: a list to print and hand out.
 import { ask, get, getAccesses, getAll } from '../../js/node.js';
 import { hasWords, time, words } from '../../words/words.js';
-import { codeField, didIn } from '../codes.js';
 import { counted, hasRead, together } from '../names.js';
-import { doing, h, nothing } from '../view.js';
+import { h, nothing } from '../view.js';
 import { named } from './case_words.js';
+import { show as showSearch } from './complaints.js';
 import { heading } from './officer.js';
 import { blockLink, table, when } from './table.js';
 
 const TITLES = ['disclosures.when', 'disclosures.who', 'disclosures.what', 'disclosures.why', 'officer.block'];
 
 export async function show(here) {
-  const find = doing(async (form) => here.go('disclosures', didIn(form.elements.code)));
-  const form = h('form', { class: 'card stack', onsubmit: find },
-    codeField('code', words('patient.code')), h('div', { class: 'row' }, h('button', { class: 'main' }, words('disclosures.show')),
-      h('a', { href: '#complaints' }, words('disclosures.byName'))));
-  return [
-    heading('disclosures', words('disclosures.lead')),
-    here.argument ? await list(here, here.argument) : form,
-  ];
+  // The page Patients finds the patient, and links here.
+  if (!here.argument) return showSearch(here);
+  return [heading('disclosures', words('disclosures.lead')), await list(here, here.argument)];
 }
 
 async function list({ me, names }, patient) {

@@ -4,7 +4,7 @@ import { hasWords, listed, number, time, words } from '../../words/words.js';
 import { nameAndBirth, shortName } from '../names.js';
 import { doing, h, lead, nothing, several } from '../view.js';
 
-const PAGES = ['complaints', 'disclosures', 'people', 'breach', 'reviews', 'deliveries'];
+const PAGES = ['complaints', 'people', 'readings', 'breach', 'reviews', 'deliveries'];
 
 export const askNode = ({ me }, name, asked = {}) => post(me, `/v1/officer/${name}`, asked);
 

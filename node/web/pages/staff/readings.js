@@ -4,6 +4,7 @@ import { words } from '../../words/words.js';
 import { counted, together } from '../names.js';
 import { html, omitted } from '../template.js';
 import { named } from './case_words.js';
+import { heading } from './officer.js';
 import { blockLink, table, when } from './table.js';
 
 const DAY_MS = 86_400_000;
@@ -54,10 +55,9 @@ export async function show({ me, names, argument }) {
   });
   const titles = ['disclosures.when', 'disclosures.who', 'officer.patient', 'disclosures.what', 'readings.basis', 'inbox.kind', 'officer.block'];
   return html`<div class="officer stack">
-    <div class="row spread"><h1>${words('page.readings')}</h1>
+    <div>${heading('readings', words('readings.lead'))}
       <p class="periods no-print">${DAYS.map((each) => html`
         <a href="#readings/${each}" aria-current=${each === days ? 'true' : omitted}>${words('readings.days', { count: Number(each) })}</a>`)}</p></div>
-    <p class="soft">${words('readings.lead')}</p>
     ${rows.length ? table(titles.map((title) => words(title)), rows) : html`<p class="none">${words('readings.none')}</p>`}
   </div>`;
 }

@@ -1,0 +1,20 @@
+// A patient's file as a document.
+export default {
+  'document.lead': 'Ihre ganze Akte auf Papier oder als PDF. Dafür werden alle Einträge geöffnet. Das hinterlässt eine Spur in Ihrem Namen.',
+  'document.make': 'Dokument erstellen',
+  'document.print': 'Drucken oder als PDF speichern',
+  'document.title': 'Gesundheitsakte von {who}',
+  'document.made': 'Erstellt am {time} auf den CareTrace-Seiten von {hospital}. Es enthält nur, was die Krankenhäuser in CareTrace abgelegt haben.',
+  'document.incomplete': 'Dieses Dokument ist unvollständig',
+  'document.records': 'Einträge',
+  'document.rules': 'Wer lesen darf',
+  'document.looks': 'Wer zugegriffen hat',
+  'document.notPrinted': 'Dieser Eintrag hat eine Datei, die hier nicht gedruckt werden kann. Speichern Sie sie unter „Akte“.',
+  'document.partHidden': 'Erstellt von einer vertretenden Person. Einträge, die für sie gesperrt sind, fehlen.',
+  'document.rulesClosed': 'Die Person, die dieses Dokument erstellt hat, darf die Freigaben nicht sehen.',
+  'document.delegate': 'Vertretung bis zum {day}: {who}.',
+  'document.treatment': '{hospital} hat eine Behandlung erklärt. Deshalb darf sein Personal lesen.',
+  'document.research': 'Studien dürfen Ergebnisse ohne Namen erhalten.',
+  'document.emergencies': 'Im Notfall können Behandelnde auch ohne Freigabe lesen, wenn kein Ausschluss oben etwas anderes sagt.',
+  'document.nobody': 'Es ist niemand aufgeführt.',
+};

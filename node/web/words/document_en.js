@@ -1,0 +1,20 @@
+// A patient's file as a document.
+export default {
+  'document.lead': 'Your whole file on paper, or as a PDF. Making it opens all your records, which leaves a trace in your own name.',
+  'document.make': 'Make the document',
+  'document.print': 'Print, or save as PDF',
+  'document.title': 'Health records of {who}',
+  'document.made': 'Made on {time} on the CareTrace pages of {hospital}. It has only what the hospitals have put into CareTrace.',
+  'document.incomplete': 'This document is incomplete',
+  'document.records': 'Records',
+  'document.rules': 'Who may read',
+  'document.looks': 'Who has looked',
+  'document.notPrinted': 'This record has a file that cannot be printed here. Save it under Records.',
+  'document.partHidden': 'Made by somebody who acts for the patient. Records that are closed to them are left out.',
+  'document.rulesClosed': 'The person who made this document may not see the consents.',
+  'document.delegate': 'Acts for the patient until {day}: {who}.',
+  'document.treatment': '{hospital} has declared a treatment, so its staff may read.',
+  'document.research': 'Studies may get results without the name.',
+  'document.emergencies': 'In an emergency, clinicians can also read without a consent, unless an exclusion above says otherwise.',
+  'document.nobody': 'Nobody is listed.',
+};

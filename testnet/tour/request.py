@@ -1,0 +1,52 @@
+"""The test patient's request to her hospital, signed as her pages would sign it, and the officer's answer."""
+
+import time
+from base64 import b64encode
+
+import msgspec
+
+from caretrace.answers.messages import ReceivedRequest, SentRequest
+from caretrace.answers.status import Status
+from caretrace.client.http import DistantNode, parse_address
+from caretrace.keys.did import parse_did
+from caretrace.keys.encryption import seal_message
+from caretrace.keys.request_text import request_preimage
+from caretrace.protocol.signatures import sign
+from testnet.tour.cast import PATIENT, Cast
+
+_ID = b"the tour's first"
+_KIND = "complaint"
+_ASKED = "Somebody opened my records without asking me after I fainted. Is that allowed, and who checks it?"
+_ANSWER = "You are right to ask. A physician may do so in an emergency. We review each one, and you see our verdict."
+_LIFETIME_S = 600
+_TIMEOUT_S = 30.0
+
+
+def ask_and_answer(cast: Cast) -> None:
+    """Send the request, and answer it. A second call changes nothing."""
+    place, did, key = cast.place(PATIENT.hospital), cast.did(PATIENT), cast.key_file(PATIENT)
+    cast.catch_up(place)
+    status, seed, patient = (
+        cast.node(place).get("/v1/status", Status),
+        key.open_secrets(None)["signing"],
+        parse_did(did),
+    )
+    chain_id, until_s = bytes.fromhex(status.chain_id), int(time.time()) + _LIFETIME_S
+    details = msgspec.json.encode({"words": _ASKED})
+    sealed = seal_message(bytes.fromhex(status.encryption_key), details, chain_id + patient + patient + _ID)
+    text = request_preimage(chain_id, place.name, patient, _ID, kind=_KIND, record=b"", sealed=sealed, until_s=until_s)
+    about = {"patient": did, "id": _ID.hex()}
+    body = {
+        **about,
+        "hospital": place.name,
+        "kind": _KIND,
+        "until_s": until_s,
+        "sealed": b64encode(sealed).decode(),
+        "signature": b64encode(sign(seed, text)).decode(),
+    }
+    address = parse_address(f"http://{place.http}")
+    assert address is not None, "it is a URL"
+    DistantNode(address, lambda: (key.public["signing"], seed), lambda: None, _TIMEOUT_S).post(
+        "/v1/messages", body, SentRequest
+    )
+    cast.node(place).post("/v1/officer/answer", about | {"outcome": "agreed", "words": _ANSWER}, ReceivedRequest)
