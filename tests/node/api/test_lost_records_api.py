@@ -4,6 +4,7 @@ import json
 from collections.abc import AsyncIterator, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -181,3 +182,17 @@ async def test_damaged_links_close_more_and_not_less_also_after_the_next_report(
     await load(play, result("h"), REPORT | {"id": "s", "result": [{"reference": "Observation/h"}]})
 
     assert at_once == closed(play, records["r"], records) == {"k", "r"}
+
+
+async def test_a_record_that_only_may_belong_to_a_lost_excluded_one_is_a_gap(play: Play) -> None:
+    other = (await load(play, result("other")))["other"]
+    with lost_afterwards(play):
+        report = (await load(play, result("k"), REPORT))["r"]
+        exclude(play, report)
+    clearance = play.node.clearance.for_request()(other, play.node.held.known(other))
+
+    def refusal(covers: object) -> str:
+        return clearance.for_search(play.chain.kept.state, b"", SimpleNamespace(covers=covers), 0)
+
+    assert refusal(lambda _, known: report not in known.together) == "record.damaged"
+    assert refusal(lambda *_: False) == "consent.denied"
