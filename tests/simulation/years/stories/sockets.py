@@ -19,8 +19,8 @@ from urllib.parse import unquote
 import pytest
 import trio
 
+from caretrace.client import many_reads
 from caretrace.client.http import Connection, DistantConnection, UnixConnection
-from cli import export
 from node.api.replies import ProblemError
 from node.gateway.token_socket import Answer, Connections
 from node.runtime import process
@@ -111,7 +111,7 @@ class Sockets:
             patch.setattr(DistantConnection, "connect", lambda self: connect(self, self.port))
             patch.setattr(Connections, "exchange", lambda own, *more, **named: self._pass_on(own._path, *more, **named))
             patch.setattr(time, "sleep", lambda seconds: self.wait_for(partial(trio.sleep, seconds)))
-            patch.setattr(export, "ThreadPoolExecutor", lambda _: _OneAfterAnother())
+            patch.setattr(many_reads, "ThreadPoolExecutor", lambda _: _OneAfterAnother())
             yield
 
     async def _serve(self, app: Any, listeners: list["_Listener"], stop: trio.Event, **_: Any) -> None:
