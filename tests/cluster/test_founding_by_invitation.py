@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from caretrace.protocol.versions import FOUNDING, RELEASED
+from caretrace.protocol.versions import RELEASED
 from cli.home import end_holder
 from tests.support.members import free_port
 from tests.support.people_at_commands import Dialogue
@@ -44,9 +44,9 @@ def test_four_founders_reach_the_newest_version_and_a_fifth_hospital_gets_its_in
 
     for each in founders:
         shown = each.end()
-        assert ("and is ready" in shown, f"version {RELEASED} begins" in shown) == (True, True), shown
+        assert ("and is ready" in shown, f"follows protocol version {RELEASED}" in shown) == (True, True), shown
     protocol = json.loads(Dialogue(folder, "status", "--home", "west", "--json").end())["protocol"]
-    assert (protocol.get("upgrade") or protocol)["version"] == RELEASED >= FOUNDING
+    assert protocol["version"] == RELEASED
 
     harbour = hospital(folder, "harbour", "join", "--wait", "--no-start")
     east = Dialogue(folder, "members", "invite", harbour.hear(r"ct2-\w+"), "--home", "east")

@@ -239,7 +239,7 @@ def test_four_hospitals_found_the_network_with_one_command_each(pilot: Pilot) ->
 
     assert len({each.hear("aloud: (.*)") for each in typed.values()}) == 1
     for each in typed.values():
-        assert f"Protocol version {RELEASED} begins" in each.end()
+        assert f"follows protocol version {RELEASED}" in each.end()
 
 
 @pytest.mark.parametrize("name", ["north", "south"])
