@@ -11,6 +11,7 @@ from itertools import zip_longest
 from textwrap import wrap
 
 import click
+from msgspec import UNSET
 
 VERBOSE = "caretrace.verbose"
 """The key of ``--verbose`` in click's context."""
@@ -211,7 +212,7 @@ def _coloured(cell: str) -> str:
 
 def _shown(value: object) -> str:
     """Write one value for people, safe for a terminal."""
-    if value is None or value == "":
+    if value is None or value is UNSET or value == "":
         return "-"
     if isinstance(value, bool):
         return "yes" if value else "no"

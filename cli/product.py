@@ -10,17 +10,19 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, get_args
-from urllib.parse import quote
 
 import click
 import msgspec
 
+from caretrace.answers import product as answers
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, Json, part_of
-from caretrace.client.lookup import find_did, find_id, said_long_ago
+from caretrace.client.lookup import ask, find_did, find_id, said_long_ago
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.writing import await_commit
+from caretrace.operations import product as operations
+from caretrace.operations.operation import NoQuestion
 from caretrace.protocol import gs1
 from caretrace.protocol.gs1 import is_expiry
 from caretrace.protocol.ids import IdKind
@@ -32,6 +34,7 @@ from cli.layout import facts, table
 from cli.options import FILE, any_case, reading, writing
 from cli.packs import GuessedPack, One, counted_packs, goods, gtin, label, lot, named_packs, one_device, one_pack, packs
 from cli.progress import Progress
+from cli.summary import Mark, Summary, counted, when
 from cli.times import END, EXPIRY
 from cli.writing import answer
 
@@ -99,38 +102,48 @@ def verify(session: Session, pack: One, out: Path | None, *, number_only: bool) 
 @reading
 def trace(session: Session, pack: One) -> Answer:
     """Show the history of a pack that this member holds or has dispensed."""
-    fields = session.node.get("/v1/products/trace", Json, gtin=pack.gtin, serial=pack.serial)
-    rows = [[step.get(name) for name in _STEPS] for step in part_of(fields, "history", list[Json])]
-    return Answer(fields, table([name.upper() for name in _STEPS], rows, "nothing is known"))
+    found, fields = ask(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))
+    steps = [
+        [each.time, each.action, each.from_, each.to, each.member, each.sscc, each.documents, each.height]
+        for each in found.history
+    ]
+    return Answer(fields, table([name.upper() for name in _STEPS], steps, "nothing is known"))
 
 
 @product.command("stock", example="caretrace product stock --node pharmacy")
 @reading
 def stock(session: Session) -> Answer:
     """List the packs that this member holds, by lot, and its closed containers."""
-    fields = session.node.get("/v1/products/stock", Json)
+    found, fields = ask(session, operations.STOCK, NoQuestion())
     # Nodes of earlier releases only say whether the whole lot is recalled.
+    is_counted = all("recalled_packs" in each for each in fields["lots"])
     lots = [
-        [*map(each.get, ("gtin", "lot", "expiry")), each.get("recalled_packs", each.get("recalled")), each.get("packs")]
-        for each in _list(fields, "lots")
+        [each.gtin, each.lot, each.expiry, each.recalled_packs if is_counted else each.recalled, each.packs]
+        for each in found.lots
     ]
-    boxes = [[each.get(name) for name in ("sscc", "packs", "containers")] for each in _list(fields, "containers")]
+    boxes = [[each.sscc, each.packs, each.containers] for each in found.containers]
     text = table(["GTIN", "LOT", "EXPIRY", "RECALLED", "PACKS"], lots, "no packs")
-    return Answer(fields, f"{text}\n\n{table(['CONTAINER', 'PACKS', 'CONTAINERS'], boxes, 'no closed containers')}")
-
-
-def _list(fields: Json, name: str) -> list[Json]:
-    return part_of(fields, name, list[Json])
+    text += f"\n\n{table(['CONTAINER', 'PACKS', 'CONTAINERS'], boxes, 'no closed containers')}"
+    recalled = sum(each.packs if each.recalled else each.recalled_packs for each in found.lots)
+    held = f"{counted(sum(each.packs for each in found.lots), 'pack')} of {counted(len(found.lots), 'lot')}"
+    sentence = f"The stock has {held}." + f" Recalled: {recalled:,}." * bool(recalled)
+    return Answer(fields, text).summarised(lambda: Summary(sentence, body=text, mark=Mark.BAD if recalled else None))
 
 
 @product.command("shipments", example="caretrace product shipments --node wholesaler")
 @reading
 def shipments(session: Session) -> Answer:
     """List shipments to and from this member, the newest first."""
-    fields = session.node.get("/v1/products/shipments", Json)
-    names = ("shipment", "status", "from", "to", "time", "until", "documents", "price", "recalled_packs")
-    rows = [[each.get(name) for name in names] for each in _list(fields, "shipments")]
-    return Answer(fields, table([*(name.upper() for name in names[:-1]), "RECALLED"], rows, "no shipments"))
+    found, fields = ask(session, operations.SHIPMENTS, NoQuestion())
+    rows = [
+        [
+            *(each.shipment, each.status, each.from_, each.to, each.time),
+            *(each.until, each.documents, each.price, each.recalled_packs),
+        ]
+        for each in found.shipments
+    ]
+    columns = ["SHIPMENT", "STATUS", "FROM", "TO", "TIME", "UNTIL", "DOCUMENTS", "PRICE", "RECALLED"]
+    return Answer(fields, table(columns, rows, "no shipments"))
 
 
 @product.command("lot", example="caretrace product lot --gtin 00614141123452 --lot A-17 --node maker")
@@ -144,8 +157,35 @@ def show_lot(session: Session, gtin: str, lot: str) -> Answer:
     member sees which of its own patients are affected. given_unusable lists packs that were given out unchecked, and
     were recalled, expired or in quarantine when the ledger learned of it.
     """
-    fields = session.node.get(f"/v1/products/lots/{quote(gtin, safe='')}/{quote(lot, safe='')}", Json)
-    return Answer(fields, facts(fields.items()))
+    found, fields = ask(session, operations.LOT, operations.OneLot(gtin, lot))
+    return Answer(fields, facts(fields.items())).summarised(lambda: _lot_summary(session, found, fields))
+
+
+def _lot_summary(session: Session, lot: answers.LotStatus, fields: Json) -> Summary:
+    """Say whether a lot is recalled. Only some packs of it may be, and ``here`` lists this member's."""
+    name = f"Lot {lot.lot} of {lot.gtin}"
+    recall = (
+        f"{name} was recalled by {lot.recaller} on {when(lot.recalled_at)}, class {lot.level}."
+        if lot.recalled_at
+        else ""
+    )
+    here = session.wallet.named(fields.get("here") or {})
+    parts = [
+        facts((f"here: {key}", value) for key, value in here.items() if value != []),
+        table(
+            ["MEMBER", "HOLDS", "DISPENSED"],
+            ([each.member, each.held, each.dispensed] for each in lot.holders or ()),
+            "",
+        ),
+        table(
+            ["GIVEN UNUSABLE", "REASON", "GIVEN", "REPORTED"],
+            ([each.serial, each.reason, each.given, each.reported] for each in lot.given_unusable or ()),
+            "",
+        ),
+    ]
+    sentence = recall or f"{name} is {'recalled' if lot.recalled else 'not recalled as a whole'}."
+    details = [f"made by {lot.maker}", f"expiry {lot.expiry[:10]}"]
+    return Summary(sentence, details, "\n\n".join(filter(None, parts)), Mark.BAD if recall or lot.recalled else None)
 
 
 @product.command("case", example="caretrace product case q-mfrgg --node maker")
@@ -153,9 +193,8 @@ def show_lot(session: Session, gtin: str, lot: str) -> Answer:
 @reading
 def show_case(session: Session, quarantine_id: str) -> Answer:
     """Show why packs are in quarantine, by when their manufacturer has to decide, and what it decided."""
-    fields = session.node.get(
-        f"/v1/products/quarantines/{quote(find_id(session, IdKind.QUARANTINE, quarantine_id))}", Json
-    )
+    question = operations.OneQuarantine(find_id(session, IdKind.QUARANTINE, quarantine_id))
+    _, fields = ask(session, operations.QUARANTINE, question)
     return Answer(fields, facts(fields.items()))
 
 
@@ -164,18 +203,23 @@ def show_case(session: Session, quarantine_id: str) -> Answer:
 @reading
 def show_cases(session: Session, overdue: bool) -> Answer:
     """List packs in quarantine whose manufacturer has not decided yet, the most urgent first."""
-    fields = session.node.get("/v1/products/quarantines", Json, overdue=overdue)
-    names = ("quarantine", "status", "due", "reason", "gtin", "lot", "units", "maker")
-    rows = [[*(each.get(name) for name in names), _first_serials(each)] for each in _list(fields, "quarantines")]
-    text = table([*(name.upper() for name in names), "SERIALS"], rows, "no packs wait for a decision")
-    lowest = part_of(fields, "from", int)
+    found, fields = ask(session, operations.QUARANTINES, operations.QuarantinesQuestion(overdue))
+    rows = [
+        [
+            *(each.quarantine, each.status, each.due, each.reason, each.gtin),
+            *(each.lot, each.units, each.maker, _first_serials(each)),
+        ]
+        for each in found.quarantines
+    ]
+    columns = ["QUARANTINE", "STATUS", "DUE", "REASON", "GTIN", "LOT", "UNITS", "MAKER", "SERIALS"]
+    text, lowest = table(columns, rows, "no packs wait for a decision"), found.from_
     if lowest > 1:
         text += f"\n\nthis node does not know quarantines from before block {lowest}: ask the node of another member"
     return Answer(fields, text)
 
 
-def _first_serials(case: Json) -> str:
-    serials = part_of(case, "serials", list[str])
+def _first_serials(case: answers.QuarantinedPacks) -> str:
+    serials = case.serials or []
     return ", ".join(serials[:_SERIALS_MAX]) + (", .." if len(serials) > _SERIALS_MAX else "")
 
 
@@ -183,9 +227,9 @@ def _first_serials(case: Json) -> str:
 @reading
 def rights(session: Session) -> Answer:
     """Show which member makes products under which company prefix, and which members are regulators."""
-    fields = session.node.get("/v1/products/rights", Json)
-    rows = [[each.get("prefix"), each.get("member")] for each in _list(fields, "prefixes")]
-    overseers = ", ".join(part_of(fields, "regulators", list[str])) or "nobody"
+    found, fields = ask(session, operations.RIGHTS, NoQuestion())
+    rows = [[each.prefix, each.member] for each in found.prefixes]
+    overseers = ", ".join(found.regulators) or "nobody"
     return Answer(fields, f"{table(['PREFIX', 'MEMBER'], rows, 'no prefixes')}\n\nregulators: {overseers}")
 
 
@@ -241,7 +285,7 @@ def _look_up_pack(session: Session, pack: One, *, in_hand: bool = True) -> tuple
     fields["proven"] = proven is not None
     if proven is None:
         word = "no: no node can prove that a pack does not exist. Ask the node of another member too"
-        return Answer(fields, _verdict_text(fields, word), exit_code=Exit.UNVERIFIED), None
+        return _verdict_answer(fields, word, "", Exit.UNVERIFIED), None
     doubt = said_long_ago(proven.time_ms, session.genesis)
     fields |= {"height": proven.height, "time": rfc3339(proven.time_ms), "current": not doubt}
     is_sound = proven.verdict == fields["verdict"] == "genuine" and not doubt
@@ -249,7 +293,7 @@ def _look_up_pack(session: Session, pack: One, *, in_hand: bool = True) -> tuple
     if fields["verdict"] != proven.verdict == "genuine":
         word = f"only the number: the ledger had it at {fields['time']}, after block {proven.height}"
     failure = Exit.USAGE if fields["verdict"] == "scan-again" else Exit.UNVERIFIED
-    return Answer(fields, _verdict_text(fields, word), doubt, Exit.OK if is_sound else failure), proof
+    return _verdict_answer(fields, word, doubt, Exit.OK if is_sound else failure), proof
 
 
 def _look_up_lot(session: Session, pack: One, *, in_hand: bool) -> tuple[Answer, bytes | None]:
@@ -277,15 +321,22 @@ def _look_up_lot(session: Session, pack: One, *, in_hand: bool) -> tuple[Answer,
     word = f"only the lot, as it was at {time}, after block {header.height}. No single pack was checked"
     failure = Exit.USAGE if fields["verdict"] in ("scan-again", "serial-needed") else Exit.UNVERIFIED
     exit_code = Exit.OK if fields["verdict"] == "genuine" and not doubt else failure
-    return Answer(fields, _verdict_text(fields, word), doubt, exit_code), proof
+    return _verdict_answer(fields, word, doubt, exit_code), proof
 
 
-def _verdict_text(fields: Json, proven: str) -> str:
+def _verdict_answer(fields: Json, proven: str, doubt: str, exit_code: Exit) -> Answer:
     to_do = _TO_DO.get(str(fields.get("answer"))) or _TO_DO.get(str(fields["verdict"]))
     if fields.get("reason") == "decommissioned":
         to_do = _TAKEN_OUT
     rest = {name: value for name, value in fields.items() if name not in _NOT_SHOWN | {"verdict"}}
-    return facts([("verdict", fields["verdict"]), ("what to do", to_do), *rest.items(), ("proven", proven)])
+    text = facts([("verdict", fields["verdict"]), ("what to do", to_do), *rest.items(), ("proven", proven)])
+    advice = f" {to_do[0].upper()}{to_do[1:].rstrip('.')}." if to_do else ""
+    summary = Summary(
+        f"Verdict: {fields['verdict']}.{advice}",
+        body=facts([*((name, value) for name, value in rest.items() if name != "answer"), ("proven", proven)]),
+        mark=Mark.GOOD if fields["verdict"] == "genuine" else Mark.BAD,
+    )
+    return Answer(fields, text, doubt, exit_code).summarised(lambda: summary)
 
 
 def require_proven(pack: One, told: Json, proven: ProvenPack | None) -> None:
@@ -713,9 +764,8 @@ def implants(session: Session, who: str | None, recalled: bool) -> Answer:
     Patients who have withdrawn their consent are left out.
     """
     patient = None if who is None else find_did(session, who)
-    return _implants_answer(
-        session, session.node.get("/v1/products/implants", Json, patient=patient, recalled=recalled)
-    )
+    question = operations.ImplantsQuestion(patient=patient, recalled=recalled)
+    return _implants_answer(session, ask(session, operations.IMPLANTS, question)[1])
 
 
 @product.command("follow", example="caretrace product follow --patient pia --from hospital --node clinic")

@@ -392,7 +392,7 @@ def _findings_answer(session: Session, fields: Json, form: str, empty: str) -> A
     if kinds := fields.get("kinds"):
         rows = [[kind["action"], kind["code"], kind["count"]] for kind in kinds]
         tables.insert(0, table(["DONE", "OUTCOME", "TIMES"], rows, ""))
-    return Answer(fields, "\n\n".join(tables))
+    return replace(told, text="\n\n".join(tables))
 
 
 # --- The accounting of disclosures ------------------------------------------------------------------------------------

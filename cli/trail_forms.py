@@ -7,6 +7,7 @@ import re
 import sys
 from codecs import BOM_UTF16_LE
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 from typing import Any
 
 import click
@@ -22,6 +23,7 @@ from cli.layout import printable, short, table
 from cli.local_time import hospital_zone, time_cell, with_local_times, zone_title
 from cli.lookup import actor_of, whom_to_ask
 from cli.options import with_options
+from cli.summary import Summary
 from cli.times import SINCE, UP_TO
 from node.fhir.trail import bundle
 
@@ -69,6 +71,16 @@ _COLUMNS: dict[str, Callable[[Session, Json], object]] = {
     ),
     "TX": lambda _, line: short(line.get("transaction")),
 }
+_BRIEF = {
+    "WHAT": "[{}]",
+    "ACTION": "{}",
+    "CATEGORY": "{}",
+    "RECORD": "{}",
+    "ABOUT": "{}",
+    "PATIENT": "of {}",
+    "PURPOSE": "for {}",
+    "CONSENT": "({})",
+}
 OF_PATIENT = ("TIME", "ACTOR", "MEMBER", "ACTION", "RECORD", "CATEGORY", "PURPOSE", "CONSENT", "OUTCOME", "TX")
 OF_PRACTITIONER = ("TIME", "ACTION", "PATIENT", "RECORD", "CATEGORY", "PURPOSE", "OUTCOME", "TX")
 OF_FINDINGS = ("WHAT", "TIME", "ACTOR", "MEMBER", "ACTION", "PATIENT", "ABOUT", "PURPOSE", "OUTCOME", "TX")
@@ -97,7 +109,23 @@ def trail_answer(
         return Answer(fields, json.dumps(bundle(lines, session.genesis, session.members())))
     rows = [[_COLUMNS[column](session, line) for column in columns] for line in lines]
     titles = [f"TIME ({zone_title(zone)})" if each == "TIME" else each for each in columns]
-    return Answer(fields, table(titles, rows, empty) + whom_to_ask(lines))
+
+    def summary() -> Summary:
+        brief = [_brief_row(dict(zip(columns, row, strict=True))) for row in rows]
+        return Summary(body=table([f"TIME ({zone_title(zone)})", "WHO", "WHAT", "TX"], brief, empty))
+
+    listed = Answer(fields, table(titles, rows, empty)).summarised(summary)
+    return replace(listed, text=listed.text + whom_to_ask(lines))
+
+
+def _brief_row(cells: dict[str, object]) -> list[object]:
+    """Put all cells of a line into four columns, which fit a terminal."""
+    said = {name: str(value) for name, value in cells.items() if value not in (None, "", "-")}
+    who = dict.fromkeys(said[name] for name in ("ACTOR", "MEMBER") if name in said)
+    what = " ".join(form.format(said[name]) for name, form in _BRIEF.items() if name in said)
+    result = said.get("OUTCOME", "ok")
+    what += "" if result in ("ok", said.get("ACTION")) else f": {result}"
+    return [said.get("TIME", "")[:16], ", ".join(who), what, cells.get("TX")]
 
 
 def settle(form: str) -> None:

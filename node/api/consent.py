@@ -27,6 +27,7 @@ from caretrace.answers.consent import (
     TriedRead,
 )
 from caretrace.keys.did import parse_did
+from caretrace.operations import consent as operations
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind, consent_or_exclusion
@@ -136,7 +137,9 @@ class Consents:
     def _time_s(self) -> int:
         return self._ledger.head.header.time_ms // 1000
 
-    @route("GET /v1/consents", reveals=Reveals.CONSENTS, people=rights.patient_or_deciders, view=filtered("patient"))
+    @route(
+        operations.CONSENTS.name, reveals=Reveals.CONSENTS, people=rights.patient_or_deciders, view=filtered("patient")
+    )
     async def consents(
         self, request: Request, patient: PatientDid, before: Before = "", limit: Limit = LIST_LENGTH_MAX
     ) -> ConsentPage:
@@ -154,7 +157,7 @@ class Consents:
         await self._name_labels(did, listed)
         return ConsentPage(consents=listed[:limit], next=next_after(listed, limit, lambda each: each.consent))
 
-    @route("GET /v1/consents/{consent}", reveals=Reveals.CONSENTS, people=rights.patient_of_consent)
+    @route(operations.CONSENT.name, reveals=Reveals.CONSENTS, people=rights.patient_of_consent)
     async def consent(self, request: Request, consent: TypedId) -> Consent:
         """A consent (c-…) or an exclusion (x-…)."""
         state = self._ledger.state
@@ -175,7 +178,7 @@ class Consents:
             provision.labels = [names[tag] for tag in provision.tags if tag in names]
 
     @route(
-        "GET /v1/care-teams",
+        operations.CARE_TEAMS.name,
         reveals=Reveals.CONSENTS,
         people=rights.patient_or_team_keepers,
         offices=[OFFICER],
@@ -187,7 +190,7 @@ class Consents:
         teams = list_care_teams(state, person(patient, "patient"), seen(request, state, "team"))
         return CareTeams(care_teams=teams)
 
-    @route("GET /v1/care-teams/{team}", reveals=Reveals.CONSENTS, people=rights.parties_of_team)
+    @route(operations.CARE_TEAM.name, reveals=Reveals.CONSENTS, people=rights.parties_of_team)
     async def care_team(self, team: TypedId) -> CareTeam:
         """The members of a care team (t-…)."""
         raw = typed(IdKind.TEAM, team, "team")
@@ -416,7 +419,7 @@ class ConsentRequests:
         self._ledger = services.ledger
 
     @route(
-        "GET /v1/requests",
+        operations.REQUESTS.name,
         reveals=Reveals.CONSENTS,
         people=rights.parties_of_requests,
         view=filtered("patient", "practitioner"),
@@ -441,7 +444,7 @@ class ConsentRequests:
         listed, following = await in_thread(listing, reads_only=True) if keep else listing()
         return ConsentRequestPage(requests=[self._told(each) for each in listed], next=following)
 
-    @route("GET /v1/requests/{request}", reveals=Reveals.CONSENTS, people=rights.parties_of_request)
+    @route(operations.REQUEST.name, reveals=Reveals.CONSENTS, people=rights.parties_of_request)
     async def request(self, request: RequestId) -> ConsentRequest:
         """One request, and the practitioner's reason if it was sealed to this node's member."""
         shown = show_request(

@@ -12,6 +12,7 @@ from caretrace.answers.members import (
     Proposal,
     ProposalPage,
 )
+from caretrace.operations import members as operations
 from caretrace.protocol.ids import IdKind
 from node.api import rights
 from node.api.replies import Before, Limit, ShortLimit, TypedId, found, next_after, not_found, typed
@@ -49,7 +50,7 @@ class Members:
     def _time_ms(self) -> int:
         return self._ledger.head.header.time_ms
 
-    @route("GET /v1/members", reveals=Reveals.NETWORK, people=rights.anyone, offices=[DESK, OFFICER])
+    @route(operations.MEMBERS.name, reveals=Reveals.NETWORK, people=rights.anyone, offices=[DESK, OFFICER])
     async def members(
         self,
         after: Annotated[str, Query(max_length=32, description="a name; those behind it follow")] = "",
@@ -60,7 +61,7 @@ class Members:
         page.members, page.height = list(map(self._located, page.members)), self._ledger.head.header.height
         return page
 
-    @route("GET /v1/members/{name}", reveals=Reveals.NETWORK, people=rights.anyone)
+    @route(operations.MEMBER.name, reveals=Reveals.NETWORK, people=rights.anyone)
     async def member(self, name: Name) -> Member:
         """One member, also a removed one."""
         shown = show_member(self._ledger.state, name)
@@ -74,7 +75,7 @@ class Members:
             member.addresses = list(moved_to)
         return member
 
-    @route("GET /v1/proposals", reveals=Reveals.NETWORK)
+    @route(operations.PROPOSALS.name, reveals=Reveals.NETWORK)
     async def proposals(
         self,
         before: Annotated[str, Query(max_length=64, description="a proposal; those made before it follow")] = "",
@@ -94,7 +95,7 @@ class Members:
             raise not_found("proposal", "proposal.not_found")
         return shown
 
-    @route("GET /v1/evidence", reveals=Reveals.NETWORK)
+    @route(operations.EVIDENCE.name, reveals=Reveals.NETWORK)
     async def all_evidence(self, before: Before = "", limit: Limit = LIST_LENGTH_MAX) -> EvidencePage:
         """Members whose keys signed two contradicting votes, the newest first, a page at a time."""
         last = typed(IdKind.EVIDENCE, before, "before") if before else None

@@ -6,6 +6,7 @@ import trio
 from fastapi import Query, Request
 
 from caretrace.answers.network import BlockList, LastHour
+from caretrace.operations import node as operations
 from node.api.rights import viewer_of
 from node.api.routes import Reveals, filtered, route
 from node.api.services import Services
@@ -22,7 +23,7 @@ class NetworkWatch:
         """Use a node's parts."""
         self._services = services
 
-    @route("GET /v1/blocks", reveals=Reveals.TRANSACTIONS, view=filtered())
+    @route(operations.BLOCKS.name, reveals=Reveals.TRANSACTIONS, view=filtered())
     async def blocks(
         self,
         request: Request,

@@ -39,6 +39,7 @@ from caretrace.answers.product import (
     SubmittedAct,
     SubmittedActs,
 )
+from caretrace.operations import product as operations
 from caretrace.protocol import gs1
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.product import lot_id
@@ -230,7 +231,7 @@ class Products:
         except gs1.Gs1Error as error:
             raise ProblemError(400, error.code, str(error), field=error.field, hint=READ_AGAIN) from None
 
-    @route("GET /v1/products/trace", reveals=Reveals.GOODS)
+    @route(operations.TRACE.name, reveals=Reveals.GOODS)
     async def trace(self, gtin: InQuery, serial: InQuery) -> PackHistory:
         """The history of a pack that this member holds or has dispensed, oldest first."""
 
@@ -240,7 +241,7 @@ class Products:
 
         return PackHistory(gtin=gtin, serial=serial, history=await trying(found()))
 
-    @route("GET /v1/products/stock", reveals=Reveals.GOODS)
+    @route(operations.STOCK.name, reveals=Reveals.GOODS)
     async def stock(self) -> StockList:
         """The packs that this member holds, by lot, and its closed containers."""
         return await trio.to_thread.run_sync(self._trade.inventory.held)
@@ -268,13 +269,13 @@ class Products:
 
         return await trying(trio.to_thread.run_sync(store))
 
-    @route("GET /v1/products/shipments", reveals=Reveals.GOODS)
+    @route(operations.SHIPMENTS.name, reveals=Reveals.GOODS)
     async def shipments(self) -> Shipments:
         """Shipments from and to this member, with their terms, the newest first."""
         return Shipments(shipments=await trio.to_thread.run_sync(self._trade.inventory.shipments))
 
     @route(
-        "GET /v1/products/rights",
+        operations.RIGHTS.name,
         reveals=Reveals.GOODS,
         openapi={"operationId": "rights_v1_products_rights_get", "summary": "Rights"},
     )
@@ -282,7 +283,7 @@ class Products:
         """The members that make products, with their company prefixes, and the regulators."""
         return show_rights(self._ledger.state)
 
-    @route("GET /v1/products/lots/{gtin}/{lot:path}", reveals=Reveals.GOODS)
+    @route(operations.LOT.name, reveals=Reveals.GOODS)
     async def lot(self, gtin: InPath, lot: InPath) -> LotStatus:
         """One lot. The member that recalled it and the regulators also see how much of it each member has, or had."""
         pack = self._pack(gtin, "0", lot)
@@ -296,7 +297,7 @@ class Products:
         shown.given_unusable = await trio.to_thread.run_sync(self._trade.inventory.given_unusable, name) or UNSET
         return shown
 
-    @route("GET /v1/products/quarantines", reveals=Reveals.GOODS)
+    @route(operations.QUARANTINES.name, reveals=Reveals.GOODS)
     async def quarantines(self, overdue: bool = False) -> QuarantineList:
         """Packs in quarantine without a decision. With ``overdue``, only those that have waited for more than a day.
 
@@ -305,7 +306,7 @@ class Products:
         found = await trio.to_thread.run_sync(partial(self._trade.cases.waiting, overdue=overdue))
         return QuarantineList(quarantines=found, from_=self._ledger.history_from)
 
-    @route("GET /v1/products/quarantines/{quarantine}", reveals=Reveals.GOODS)
+    @route(operations.QUARANTINE.name, reveals=Reveals.GOODS)
     async def quarantine(self, quarantine: InPath) -> QuarantinedPacks:
         """Packs in quarantine: the reason, the time, and the decision."""
         raw = typed(IdKind.QUARANTINE, quarantine, "quarantine")
@@ -340,7 +341,7 @@ class Implants:
         self._services = services
         self._implants = services.trade.implants
 
-    @route("GET /v1/products/implants", reveals=Reveals.RECORDS, view=OWN_FILES)
+    @route(operations.IMPLANTS.name, reveals=Reveals.RECORDS, view=OWN_FILES)
     async def listed(self, patient: OptionalDid = None, recalled: bool = False) -> ImplantList:
         """The implants that this member follows. For a patient, it includes all DIDs that this member knows."""
         named = None if patient is None else person(patient, "patient")

@@ -50,6 +50,7 @@ from caretrace.answers.record import (
 from caretrace.answers.trail import TrailLine
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.encryption import BlobError, SealError, Words, find_words
+from caretrace.operations import record as operations
 from caretrace.protocol.codec import Bytes32, Bytes64
 from caretrace.protocol.codes import CATEGORIES, RETENTION_BASES, SENSITIVITIES, category_of
 from caretrace.protocol.ids import IdKind
@@ -201,7 +202,7 @@ class Records:
         logs, member = self._services.patient_logs, self._services.custodian.member
         return bool(signed_pass) and asker(request) is None and logs.patient_of(signed_pass, member) == patient
 
-    @route("GET /v1/records/{record}", reveals=Reveals.RECORDS, people=rights.readers_of_record)
+    @route(operations.RECORD.name, reveals=Reveals.RECORDS, people=rights.readers_of_record)
     async def record(self, request: Request, record: TypedId) -> Record | Refusal:
         """The ledger's data about a record; practitioners only get it if this member would let them read the record."""
         raw = typed(IdKind.RECORD, record, "record")
@@ -422,7 +423,7 @@ class Corrections:
         self._ledger = services.ledger
         self._custodian = services.custodian
 
-    @route("GET /v1/corrections", reveals=Reveals.RECORDS, people=rights.patient_or_readers)
+    @route(operations.CORRECTIONS.name, reveals=Reveals.RECORDS, people=rights.patient_or_readers)
     async def corrections(
         self,
         request: Request,
@@ -443,7 +444,7 @@ class Corrections:
         ]
         return CorrectionPage(corrections=[self._with_reasons(each) for each in listed], next=following)
 
-    @route("GET /v1/records/{record}/correction", reveals=Reveals.RECORDS, people=rights.patient_of_record)
+    @route(operations.CORRECTION.name, reveals=Reveals.RECORDS, people=rights.patient_of_record)
     async def correction(self, request: Request, record: RecordId) -> Correction:
         """What a patient wants corrected in a record, and what the hospital has answered."""
         raw = typed(IdKind.RECORD, record, "record")

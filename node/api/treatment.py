@@ -9,6 +9,7 @@ from fastapi import Request
 from msgspec.structs import asdict
 
 from caretrace.answers import treatment as answers
+from caretrace.operations import treatment as operations
 from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.refusals import REFUSALS
@@ -64,7 +65,7 @@ class Treatments:
         return self._services.ledger.head.header.time_ms // 1000
 
     @route(
-        "GET /v1/treatments",
+        operations.TREATMENTS.name,
         reveals=Reveals.CONSENTS,
         people=rights.patient_or_delegates,
         programs=Scopes(named="__declare-treatments"),

@@ -1,16 +1,18 @@
 """Finds the usual ways in which a test comes to depend on how busy the machine is. It cannot find all of them."""
 
+import ast
 import re
 
 import pytest
 
-from tests.support.source_tree import python_files, shown
+from tests.support.source_tree import python_files, shown, syntax_of
 
 WALL_CLOCK = re.compile(r"\btime\.(monotonic|perf_counter)(_ns)?\(|from time import .*(sleep|monotonic|perf_counter)")
 # In quotes, it is the program of a process that waits to be ended.
 SLEEP = re.compile(r"^[^\"']*\btime\.sleep\(")
 # A timeout of less than a second is meant to expire; one of less than a minute expires on a busy machine.
 SHORT_TIMEOUT = re.compile(r"(\btimeout=|\.settimeout\(|\bwithin_s=)([1-9]|[1-5]\d)(\.\d+)?[,)]")
+HTTP_CLIENT = re.compile(r"httpx\.(Client|AsyncClient|get|post|put|delete|request|stream)")
 LONG_LIVED = re.compile(r"fixture\([^)]*scope=.(session|package)")
 ALLOWED = {
     "tests/architecture/test_no_stopwatches.py": "it names what it looks for",
@@ -37,6 +39,19 @@ def test_tests_use_the_wall_clock_only_through_tests_support_patience(pattern: r
     ]
 
     assert found == [], f"{instead} (tests/support/patience.py)"
+
+
+def test_each_http_client_on_a_socket_has_a_timeout() -> None:
+    """The default of httpx is 5 s. A client with a transport from elsewhere is taken to call an app in this process."""
+    found = []
+    for path in (each for each in python_files("tests") if "httpx" in each.read_text("utf-8")):
+        for call in (each for each in ast.walk(syntax_of(path)) if isinstance(each, ast.Call)):
+            given = {each.arg: ast.unparse(each.value) for each in call.keywords}
+            is_on_socket = "transport" not in given or "HTTPTransport" in given["transport"]
+            if HTTP_CLIENT.fullmatch(ast.unparse(call.func)) and is_on_socket and not given.keys() & {"timeout", None}:
+                found.append(shown(path, call.lineno))
+
+    assert found == [], "give timeout=PATIENCE_S"
 
 
 def test_no_fixture_outlives_the_file_that_uses_it() -> None:

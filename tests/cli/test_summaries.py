@@ -72,6 +72,24 @@ def test_an_import_counts_by_category_and_a_read_names_its_file_first(shared: Op
     assert re.match(rf"✓ Wrote [\d.]+ \w+ to {out}\. The content matches the ledger", words(read))
 
 
+def test_a_trail_and_the_list_of_requests_stay_tables(network: Operated) -> None:
+    (network.folder / "result").write_text("a result")
+    added = f"record add {network.folder}/result --patient pia --category laboratory --node north"
+    record = network.ask(*added.split())["record"]
+    network.run(*f"record get {record} --purpose TREAT --as ben --node south".split())
+
+    trail, accesses = (
+        on_screen(network, f"{each} pia --node north") for each in ("audit patient", "access list --patient")
+    )
+
+    assert re.match(r"TIME \(\w+\) +WHO +WHAT +TX\n", trail)
+    assert re.match(r"LAST \(\w+\) +WHO +WHAT CAME OF IT +ID\n", accesses)
+    for listed in (trail.partition("\n\n")[0], accesses):
+        assert all(each in listed for each in ("ben, south", "laboratory", record[:12], "TREAT", "consent.denied"))
+        assert max(map(len, listed.splitlines())) <= 80
+    assert "Who looked" in trail
+
+
 def test_status_says_first_whether_the_node_is_ready(network: Operated) -> None:
     well, verbose = (on_screen(network, f"status --node north {more}") for more in ("", "--verbose"))
     piped = network.run("status", "--node", "north").stdout

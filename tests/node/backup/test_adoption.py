@@ -113,6 +113,7 @@ class Merger(Hospitals):
         parts = SimpleNamespace(
             **{name: getattr(east, name) for name in (*same, "mailer", "trade", "context", "deposits", "forgetting")},
             closures=east.closures,
+            messages=east.messages,
             config=SimpleNamespace(name="east"),
             opened=SimpleNamespace(ledger=self.chain.kept),
             genesis=self.chain.genesis,

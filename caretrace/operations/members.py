@@ -1,0 +1,18 @@
+"""What a client asks a node about members, their proposals, and evidence against them."""
+
+from msgspec import Struct
+
+from caretrace.answers import members as answers
+from caretrace.operations.operation import NoQuestion, Operation, Pages
+
+
+class OneMember(Struct, frozen=True):
+    """The name of a current or removed member."""
+
+    name: str
+
+
+MEMBERS = Operation("GET /v1/members", NoQuestion, answers.MemberPage, Pages("members", "after"))
+MEMBER = Operation("GET /v1/members/{name}", OneMember, answers.Member)
+PROPOSALS = Operation("GET /v1/proposals", NoQuestion, answers.ProposalPage, Pages("proposals"))
+EVIDENCE = Operation("GET /v1/evidence", NoQuestion, answers.EvidencePage, Pages("evidence"))

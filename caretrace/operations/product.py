@@ -1,0 +1,49 @@
+"""What a client asks a node about medicines and devices. A ``gtin`` has 14 digits."""
+
+from msgspec import Struct
+
+from caretrace.answers import product as answers
+from caretrace.operations.operation import NoQuestion, Operation
+
+
+class OnePack(Struct, frozen=True):
+    """A pack with a serial number."""
+
+    gtin: str
+    serial: str
+
+
+class OneLot(Struct, frozen=True):
+    """A lot of a product."""
+
+    gtin: str
+    lot: str
+
+
+class OneQuarantine(Struct, frozen=True):
+    """The whole id of a quarantine."""
+
+    quarantine: str
+
+
+class QuarantinesQuestion(Struct, frozen=True, omit_defaults=True):
+    """With ``overdue``, only the quarantines whose decision is late."""
+
+    overdue: bool = False
+
+
+class ImplantsQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The implants of all patients or of one DID. With ``recalled``, only those that are or may be recalled."""
+
+    patient: str | None = None
+    recalled: bool = False
+
+
+TRACE = Operation("GET /v1/products/trace", OnePack, answers.PackHistory)
+STOCK = Operation("GET /v1/products/stock", NoQuestion, answers.StockList)
+SHIPMENTS = Operation("GET /v1/products/shipments", NoQuestion, answers.Shipments)
+LOT = Operation("GET /v1/products/lots/{gtin}/{lot:path}", OneLot, answers.LotStatus)
+QUARANTINES = Operation("GET /v1/products/quarantines", QuarantinesQuestion, answers.QuarantineList)
+QUARANTINE = Operation("GET /v1/products/quarantines/{quarantine}", OneQuarantine, answers.QuarantinedPacks)
+RIGHTS = Operation("GET /v1/products/rights", NoQuestion, answers.ProductRights)
+IMPLANTS = Operation("GET /v1/products/implants", ImplantsQuestion, answers.ImplantList)
