@@ -26,6 +26,7 @@ from node.backup.backups import AdoptedBackup, adopt, create
 from node.backup.sets import OLD_KEY_FILE, BackupError, Backups
 from node.config import Home, load_config
 from node.contracts.entries import RECORDS
+from node.contracts.record_state import load_holders
 from node.fhir.facts import RECORD_URN
 from node.fhir.people import Demographics
 from node.mail.mailer import Mailbox, MailStore, Progress, Subscriber
@@ -183,6 +184,32 @@ async def test_a_record_that_was_erased_after_the_backup_does_not_come_back(merg
         merger.adopt()
         assert await merger.take_in() == []
         assert merger.east.files() == []
+
+
+async def test_a_successor_confirms_no_erasure_while_the_backup_still_has_the_key(
+    merger: Merger, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def is_confirmed() -> bool:
+        state = merger.chain.kept.state
+        return load_holders(state, merger.record, RECORDS.get(state, merger.record)).status() == "complete"
+
+    async def fail(*_: object) -> None:
+        assert merger.chain.do("record.request_erasure", RequestErasure(merger.record), [PIA]).code == "ok"
+        await all_is_done()
+        raise VaultFullError
+
+    merger.back_up()
+    merger.vote()
+    merger.adopt()
+    with monkeypatch.context() as patch:
+        patch.setattr("node.runtime.adoptions._Adoption.take_in", fail)
+        assert "cannot be taken in" in "".join(await merger.take_in())
+    assert not is_confirmed()
+
+    assert await merger.take_in() == []
+    async with erasing(merger.chain, merger.east):
+        await all_is_done()
+    assert is_confirmed()
 
 
 async def test_a_successor_keeps_the_objections_and_the_checks_of_identity(merger: Merger) -> None:
