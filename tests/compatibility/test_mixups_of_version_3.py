@@ -78,7 +78,9 @@ def repair(home: Home, port: int, new_program: Path) -> None:
     assert home.current("ada") == {each["id"]: each for each in sent[1:]}
     assert home.current("bea")["eTq7.Xq3"]["status"] == "active"
     assert home.current("cem")["r5501"]["contained"][0]["code"] == {"text": "Warfarin 5 mg"}
-    assert ["entered-in-error" in json.dumps(home.current(who)) for who in ("dan", "eva")] == [True, False]
+    with pytest.raises(AssertionError, match=r"record\.misfiled"):
+        home.current("dan")
+    assert "entered-in-error" not in json.dumps(home.current("eva"))
     for name, who in (("side-by-side", "ada"), ("medicine-apart", "cem"), ("moved-2", "eva")):
         assert {each["answer"] for each in home.imported(name, who)} == {"same"}
 
