@@ -1,7 +1,5 @@
 """Connects the parts that carry messages."""
 
-import trio
-
 from node.mail.mailer import Subscriptions
 from node.member.context import MemberContext
 from node.messages.announcements import Announcements
@@ -38,10 +36,10 @@ class Messages:
         self.recall_notices = RecallNotices(context, self.store, list_recalls)
         self.answering = (self.exchange, self.announcements)
 
-    def tell_of_namesake(self, patient: bytes, member: str) -> None:
-        """Tell a patient that a member has a file without a key that may be theirs. Call it in a node's thread."""
+    async def tell_of_namesake(self, patient: bytes, member: str) -> None:
+        """Tell a patient that a member has a file without a key that may be theirs."""
         message = notice("other-file", Details(about=member), self._context.wall_ms(), member)
-        trio.from_thread.run(self.store.add, patient, message)
+        await self.store.add(patient, message)
 
     async def forget(self, person: bytes) -> bool:
         """Destroy a person's messages, announcements and e-mail address. Return whether they had an address."""

@@ -4,7 +4,7 @@ Only the name and the birth date that the clinician has typed travel. The search
 """
 
 import logging
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 from typing import Annotated
 
@@ -57,6 +57,7 @@ class Namesakes(Follower[bytes]):
     """Compares the files without a key that emergencies have found, and answers other hospitals about theirs.
 
     Attributes:
+        send_notice: tells a patient with a key of a member's file that may be theirs. A repetition adds nothing.
         on_found: called after a hospital has named a file that fits.
     """
 
@@ -70,6 +71,7 @@ class Namesakes(Follower[bytes]):
         self._files = files
         self._search = search
         self._tell = tell
+        self.send_notice: Callable[[bytes, str], Awaitable[None]] | None = None
         self.on_found: Callable[[], None] = lambda: None
         search.on_emergency = self.on_emergency
 
@@ -164,6 +166,9 @@ class Namesakes(Follower[bytes]):
                 # Attack: a hospital looks up DIDs by name in this way, and the privacy officer does not see it.
                 await self._search.note_for(peer, request.practitioner, query, found)
             await in_thread(self._note_namesake, [each.did for each in found if each.did], peer, request.file)
+            for did in (each.did for each in found if each.did and not is_unclaimed(self._context.state, each.did)):
+                if self.send_notice:
+                    await self.send_notice(did, peer)
         except VaultError as error:
             log.error("a question of %s about a file without a key cannot be answered: %s", peer, error)
             return None

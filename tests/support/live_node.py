@@ -287,6 +287,7 @@ class MemberNode:
         self.clearance.permit_checks += [self.registrar.check_read, self.guardian_limits.check_read]
         self.patient_search = PatientSearch(self.context, names, notes, treats, self.registrar)
         self.namesakes = Namesakes(context, self.clearance.other_files, self.patient_search, self.notices.of_namesake)
+        self.namesakes.send_notice = lambda *about: self.messages.tell_of_namesake(*about)  # noqa: PLW0108
         return names, notes
 
     def _make_clearance(self) -> None:

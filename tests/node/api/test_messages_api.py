@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import trio
 
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.encryption import Words, find_words, open_message, seal_message, seal_words
@@ -275,7 +274,7 @@ async def test_a_frozen_file_shows_no_notice(office: Office) -> None:
 
 async def test_a_notice_follows_a_patient_to_her_new_hospital(office: Office) -> None:
     office.chain.followers.append(office.north.messages.announcements)
-    await trio.to_thread.run_sync(office.north.messages.tell_of_namesake, PIA.key, "east")
+    await office.north.messages.tell_of_namesake(PIA.key, "east")
     await office.announce()
 
     assert office.chain.do("identity.choose_member", ChooseMember(None), [PIA, service("south")], "south").code == "ok"

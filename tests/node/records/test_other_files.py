@@ -168,6 +168,8 @@ async def test_the_patient_is_told_once_of_the_hospital_and_of_nothing_in_its_fi
 
     looks = (await town.ask("north", "GET", "/v1/looks", params={"patient": encode_did(VERA.key)}))["looks"]
     assert [(each["action"], each["actor_name"]) for each in looks] == [("other-file", "south")]
+    notices = await town.north.messages.store.of(VERA.key)
+    assert [(each.kind, each.details.about) for each in notices] == [("other-file", "south")]
     assert encode_did(town.second) not in str(looks)
     assert "south" in {
         each.member for each in town.north.patient_search.notes.read(*[town.north.patient_search.today] * 2)
