@@ -72,10 +72,6 @@ def test_a_patient_registers_with_a_passkey_and_locks_a_thief_out_at_the_second_
         check(tablet)
         tablet.press("#open-sheet button")
         tablet.see("#said", f"signed in as {NAME}")
-        tablet.see("#lost-phone", "Is your phone lost?")
-        check(tablet)
-        tablet.press("#lost-phone a")
-        tablet.see("#new-key")
         begin_a_new_key_and_lose_power(tablet)
 
         open_empty(phone, north)
@@ -170,6 +166,10 @@ def read_the_mail_and_turn_it_off(tablet: Browser, network: RunningNetwork) -> N
 
 
 def begin_a_new_key_and_lose_power(tablet: Browser) -> None:
+    tablet.see("#lost-phone", "Is your phone lost?")
+    check(tablet)
+    tablet.press("#lost-phone a")
+    tablet.see("#new-key")
     tablet.press("nav a", "Account")
     tablet.press("#to-openers")
     tablet.see("#other-copy", "has confirmed")
