@@ -28,9 +28,10 @@ def test_a_story_keeps_the_laws_and_each_law_has_something_to_decide(seed: int) 
 
 
 def short_story(bug: str, events: str) -> Report:
-    """Let events happen to Annie at north, in a story in which everybody asks after each. They concern allergies."""
+    """Let events happen at north, to Annie unless they name Anna. They draw allergies, and everybody asks."""
+    named = (each.partition(":") for each in events.split())
     with planted([bug]):
-        return live(15, [Step(event, "annie", "north", 1) for event in events.split()])
+        return live(15, [Step(event, person or "annie", "north", 1) for event, _, person in named])
 
 
 def test_a_planted_fault_is_told_in_sentences() -> None:
@@ -43,7 +44,7 @@ def test_a_planted_fault_is_told_in_sentences() -> None:
 @pytest.mark.parametrize(
     ("bug", "law", "events"),
     [
-        ("unmerged", 1, "merge_and_undo bring_to_emergency_ward"),
+        ("unmerged", 1, "admit:anna merge_and_undo"),
         ("suppressed", 4, "withhold_type admit"),
         ("stale", 4, "admit add_entry"),
         ("second_file", 2, "get_key keep_private bring_to_emergency_ward"),
