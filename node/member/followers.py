@@ -18,6 +18,7 @@ from node.member.context import MemberContext
 from node.vault.errors import DataKeyDamagedError, RowDamagedError, VaultFullError, VaultUnreachableError
 
 CURRENT_EVERY_S = 1.0
+DAMAGE_RETRY_S = 60.0
 
 Key = TypeVar("Key", bound=Hashable)
 
@@ -133,6 +134,9 @@ class Follower(ABC, Generic[Key]):
                 # The node's status names the disk.
                 log.debug("%s is interrupted, and continues in %g s: %s", self.name, self.retry_s, errors.exceptions)
                 await trio.sleep(self.retry_s)
+            except* (RowDamagedError, DataKeyDamagedError) as errors:
+                log.error("%s cannot find its work; see caretrace health: %s", self.name, errors.exceptions)
+                await trio.sleep(DAMAGE_RETRY_S)
 
     async def step(self, *, retries: bool = True) -> None:
         """Do one round: call ``keys_due`` if it is time, and work on the new keys. With ``retries``, on all keys."""

@@ -100,6 +100,20 @@ async def test_a_damaged_row_stops_only_the_work_that_needs_it(autojump_clock, c
     assert ([*chores.pending], caplog.text.count("row 7")) == (["b"], 1)
 
 
+async def test_due_work_is_found_once_a_damaged_row_is_mended(autojump_clock):
+    class Damaged(Chores):
+        async def keys_due(self):
+            if trio.current_time() < 30:
+                raise RowDamagedError("row 7")
+            return self.due
+
+    chores = Damaged("a")
+    async with running(chores):
+        await trio.sleep(100)
+
+    assert chores.turns == [(60, "a")]
+
+
 async def test_an_internal_error_is_raised_and_loses_no_key(autojump_clock):
     chores = Chores()
     chores.errors = [ZeroDivisionError()]
