@@ -26,7 +26,6 @@ from caretrace.client.http import Json, Node
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Grant, Provision
 from node.fhir.elements import URI_SYSTEM
-from node.records.search_index import SearchIndex
 from testnet.cluster import (
     READY_TIMEOUT_S,
     Cluster,
@@ -57,6 +56,8 @@ SENDERS, POSTS = 16, 320
 CHART = {"AllergyIntolerance": 10, "MedicationRequest": 80, "Condition": 60, "Observation": 600}
 LARGE_MB = 200
 ROUND_TRIP_MS = 80
+INDEX_SAVED_S = 4.0
+"""Twice the time for which a node gathers changes before it saves its index for searches."""
 ALLERGIES = 2
 QUIET_S = 1.5
 """A case ends when no block has come for so long."""
@@ -307,7 +308,7 @@ class MainJob:
             self._file(laboratory, long, "Observation", self._history)
             for chart in (short, long):
                 self._file(laboratory, chart, "AllergyIntolerance", ALLERGIES)
-        time.sleep(2 * SearchIndex.gather_s)
+        time.sleep(INDEX_SAVED_S)
         with uninterrupted():
             stop_node(self._custodian)
             start_node(self._custodian)

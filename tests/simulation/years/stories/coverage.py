@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterable
 from itertools import combinations, permutations
 
 from tests.simulation.years.stories.laws import LAWS
-from tests.simulation.years.stories.story import Report
+from tests.simulation.years.stories.telling import Report
 
 LISTED_MAX = 12
 

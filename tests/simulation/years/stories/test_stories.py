@@ -13,7 +13,7 @@ from tests.simulation.years.stories.coverage import Coverage
 from tests.simulation.years.stories.laws import Answer, Breach, Gap, Judge, Look, Served
 from tests.simulation.years.stories.model import Asker, Exclusion, Key, World
 from tests.simulation.years.stories.planted import planted
-from tests.simulation.years.stories.story import EVENTS, Report, Step, live, shrink
+from tests.simulation.years.stories.telling import EVENTS, Report, Step, live, shrink
 
 pytestmark = pytest.mark.simulation
 

@@ -7,7 +7,7 @@ import time
 
 from tests.simulation.years.stories.coverage import Coverage
 from tests.simulation.years.stories.planted import BUGS, planted
-from tests.simulation.years.stories.story import EVENTS, LENGTH, Step, live, shrink
+from tests.simulation.years.stories.telling import EVENTS, LENGTH, Step, live, shrink
 
 
 def _step(text: str) -> Step:
