@@ -25,7 +25,7 @@ from tests.simulation.years.stories.model import KINDS, World
 from tests.simulation.years.stories.scene import EVENTS, Scene
 from tests.simulation.years.stories.town import RefusedError, Town
 
-for _who in ("ehr", "patient", "hospital", "machine"):
+for _who in ("source", "patient", "hospital", "machine"):
     import_module(f"tests.simulation.years.stories.{_who}_events")
 
 LENGTH = 30
