@@ -26,6 +26,7 @@ import errno
 import os
 import re
 import shutil
+import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -147,12 +148,42 @@ def translate(error: plyvel.Error, area: str) -> DatabaseError:
     return DatabaseError(detail)
 
 
+class ReadsInProgress:
+    """Keeps a database open while a thread is inside LevelDB, which would otherwise crash the process.
+
+    A node that stops does not wait for its reading threads. Reads take no lock, so a slow one delays no other.
+    """
+
+    def __init__(self) -> None:
+        """Let reads begin."""
+        self._inside: list[None] = []
+        self._is_closed = False
+
+    def __enter__(self) -> None:
+        """Count a read, unless the database is closed."""
+        self._inside.append(None)
+        if self._is_closed:
+            self._inside.pop()
+            raise DatabaseError("the database is closed")
+
+    def __exit__(self, *_: object) -> None:
+        """Note the end of a read."""
+        self._inside.pop()
+
+    def end(self) -> None:
+        """Refuse new reads, and wait for those that have begun."""
+        self._is_closed = True
+        while self._inside:
+            time.sleep(0.001)
+
+
 class Reader:
     """Reads from the database, or from a snapshot of it. Verifies checksums."""
 
-    def __init__(self, source: Any) -> None:
+    def __init__(self, source: Any, reads: ReadsInProgress) -> None:
         """Read from an open ``plyvel.DB`` or from a snapshot of one."""
         self._source = source
+        self._reads = reads
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None.
@@ -161,7 +192,8 @@ class Reader:
             DatabaseCorruptError: the stored data fails its checksum.
         """
         try:
-            value: bytes | None = self._source.get(key, verify_checksums=True)
+            with self._reads:
+                value: bytes | None = self._source.get(key, verify_checksums=True)
         except plyvel.Error as error:
             raise translate(error, AREAS[key[:1]]) from None
         return value
@@ -195,14 +227,21 @@ class Reader:
         """
         options = {"verify_checksums": True, "fill_cache": False}
         bound = {"stop": end} if reverse else {"start": begin}
+        reads = self._reads
         try:
-            with self._source.iterator(reverse=reverse, **bound, **options) as entries:
-                for entry in entries:
+            with reads:
+                entries = self._source.iterator(reverse=reverse, **bound, **options)
+            with entries:
+                while True:
+                    with reads:
+                        entry = next(entries, None)
+                    if entry is None:
+                        break
                     if entry[0] < begin if reverse else end is not None and entry[0] >= end:
                         return
                     yield entry
             # No entry follows. So read the block at this end of the database, with an iterator that always reports.
-            with self._source.raw_iterator(**options) as edge:
+            with reads, self._source.raw_iterator(**options) as edge:
                 if reverse:
                     edge.seek_to_first()
                 else:
@@ -236,7 +275,7 @@ class Database(Reader):
 
     def __init__(self, source: Any, path: Path) -> None:
         """Use an open ``plyvel.DB``."""
-        super().__init__(source)
+        super().__init__(source, ReadsInProgress())
         self.path = path
         self._has_failed = False
 
@@ -258,8 +297,8 @@ class Database(Reader):
         Raises:
             DatabaseError: as ``open``.
         """
-        self._source.close()
-        self._source = _open(self.path, create=False)
+        self.close()
+        self._source, self._reads = _open(self.path, create=False), ReadsInProgress()
 
     def batch(self, *, sync: bool = True) -> Any:
         """Begin a batch (``put``, ``delete``). ``write`` applies all of it or nothing."""
@@ -292,10 +331,11 @@ class Database(Reader):
 
     def snapshot(self) -> Reader:
         """Return a reader that sees the database as it is now, without later changes."""
-        return Reader(self._source.snapshot())
+        return Reader(self._source.snapshot(), self._reads)
 
     def close(self) -> None:
-        """Close the folder."""
+        """Close the folder. A thread that still reads gets a ``DatabaseError``."""
+        self._reads.end()
         self._source.close()
 
 

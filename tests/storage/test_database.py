@@ -1,8 +1,10 @@
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, nullcontext
 from pathlib import Path
+from threading import Event
 
 import plyvel
 import pytest
@@ -38,6 +40,26 @@ def put(database: Database, entries: dict[bytes, bytes]) -> None:
     for key, value in entries.items():
         batch.put(key, value)
     database.write(batch)
+
+
+@pytest.mark.parametrize("read", [lambda database: list(database.scan(STATE)), lambda database: database.get(STATE)])
+def test_a_thread_that_reads_while_the_database_is_closed_gets_an_error(
+    folder: Path, read: Callable[[Database], object]
+) -> None:
+    def read_on(database: Database, has_begun: Event) -> None:
+        while True:
+            read(database)
+            has_begun.set()
+
+    with ThreadPoolExecutor(1) as thread:
+        for _ in range(30):
+            database, has_begun = Database.open(folder, create=True), Event()
+            put(database, {STATE + bytes([number]): b"value" for number in range(3)})
+            reading = thread.submit(read_on, database, has_begun)
+            has_begun.wait()
+            database.close()
+
+            assert str(reading.exception()) == "the database is closed"
 
 
 def test_what_was_written_is_read_after_opening_again(database: Database, folder: Path) -> None:
