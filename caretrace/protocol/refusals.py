@@ -814,23 +814,6 @@ ON_THE_LEDGER: dict[str, Refusal] = {
         "list the open requests: caretrace record corrections",
         "not_found",
     ),
-    "message.invalid": Refusal(
-        "the hospital cannot verify or open this message", "check the device's clock, and send it again"
-    ),
-    "message.not_yours": Refusal(
-        "only the patient, and people who read for them, can send a request about this file or record",
-        "check the patient and the record",
-        "refused",
-    ),
-    "message.not_found": Refusal("the hospital has no such request", "list the requests again", "not_found"),
-    "message.too_many": Refusal(
-        "the hospital has too many requests from you about this patient", "wait for its answers, or call it"
-    ),
-    "message.unavailable": Refusal(
-        "the hospital did not confirm the request: its node is offline, or runs an older release",
-        "try again later, or call the hospital",
-    ),
-    "message.ended": Refusal("this request was already answered or withdrawn", "list the requests again"),
     "request.not_found": Refusal(
         "there is no such request for a consent",
         "list the requests: caretrace consent requests",
@@ -1464,6 +1447,23 @@ AT_THE_NODE: dict[str, Refusal] = {
         "try again later; nothing is lost",
         "unreachable",
     ),
+    "message.invalid": Refusal(
+        "the hospital cannot verify or open this message", "check the device's clock, and send it again"
+    ),
+    "message.not_yours": Refusal(
+        "only the patient, and people who read for them, can send a request about this file or record",
+        "check the patient and the record",
+        "refused",
+    ),
+    "message.not_found": Refusal("the hospital has no such request", "list the requests again", "not_found"),
+    "message.too_many": Refusal(
+        "the hospital has too many requests from you about this patient", "wait for its answers, or call it"
+    ),
+    "message.unavailable": Refusal(
+        "the hospital did not confirm the request: its node is offline, or runs an older release",
+        "try again later, or call the hospital",
+    ),
+    "message.ended": Refusal("this request was already answered or withdrawn", "list the requests again"),
 }
 
 LEAVE_OUT_OF_STUDY = "leave this record out of the study, and do not contact the patient about it"

@@ -219,8 +219,9 @@ def test_who_may_not_go_before_another_validates_is_told_how_the_members_accept_
 
 
 def decided(network: Operated, keys: Path, *change: str, voters: tuple[str, ...] = ("south", "east")) -> str:
-    proposed = network.ask("members", "propose", *change, "--key", f"{keys}/north.key")
-    votes = [network.ask("members", "vote", proposed["proposal"], "--key", f"{keys}/{name}.key") for name in voters]
+    signed = ["--despite-silent"] * (change[0] != "admit") + ["--key"]  # Only two members have a node here.
+    proposed = network.ask("members", "propose", *change, *signed, f"{keys}/north.key")
+    votes = [network.ask("members", "vote", proposed["proposal"], *signed, f"{keys}/{name}.key") for name in voters]
     return str(votes[-1]["decision"])
 
 

@@ -123,7 +123,9 @@ def test_a_result_goes_from_one_hospitals_software_to_anothers_once_the_patient_
     lines = network.ask("access", "list", "--patient", "pia", "--node", "north")["accesses"]
 
     assert again.valueQuantity.value == 7.1
-    assert [(line["code"], line["count"]) for line in lines] == [("consent.denied", 1), ("ok", 2)], "each login counts"
+    # The two reads are one line only once both are confirmed as received, or neither.
+    codes = [line["code"] for line in lines for _ in range(line["count"])]
+    assert codes == ["consent.denied", "ok", "ok"], "each login counts"
     assert {(line["record"], line["actor_role"], line["logged_in"]) for line in lines} == {
         (result["id"], "physician", True)
     }

@@ -107,6 +107,7 @@ def test_the_officer_answers_a_complaint_signs_a_review_and_lists_a_breach(
     pc.see("#said", "What you typed is still here")
     pc.press("#sign")
     pc.see("#said", "Your verdict is signed")
+    pc.press("main a", "Back to the inbox")
     pc.press("#review #sign")
     assert "Ruth Meier, logged in" in pc.see("article", "her husband")
     pc.see("#intact")

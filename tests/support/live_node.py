@@ -234,7 +234,7 @@ class MemberNode:
         self.store = store_in(folder)
         chain.stores.append(self.store)
         self.vault = Vault(BlobFolder(Folder(folder / "vault")), self.store)
-        self.data_keys = DataKeys(self.store, member.encryption_key, (secret,))
+        self.data_keys = DataKeys(self.store, member.encryption_key, self.custodian.encryption_secrets)
         kept, clock = chain.kept, chain.wall_ms
         self.peers = DirectPeers(name)
         self.context = context = chain.context_of(self.custodian, self.peers)
@@ -348,7 +348,7 @@ class MemberNode:
         """Return this node after a restart with another member's encryption key, as an adoption stores it."""
         secrets = (*self.custodian.encryption_secrets, *old.custodian.encryption_secrets)
         node = MemberNode(self.name, self.folder, self._chain, replace(self.custodian, encryption_secrets=secrets))
-        node.data_keys._secrets, node.peers.nodes = secrets, self.peers.nodes
+        node.peers.nodes = self.peers.nodes
         self.peers.nodes[self.name] = node
         return node
 

@@ -157,6 +157,7 @@ def status_of(chain: LiveChain, name: str) -> dict[str, Any]:
         "view": 0,
         "primary": "north",
         "validators": [each.name for each in chain.kept.validators.validators],
+        "voters": sorted(NAMES),
         "mempool": 0,
         "release": FIRST_PROGRAMS[NEWEST],
         "protocol": {"version": version_in_force(chain.kept.state), "newest": NEWEST},

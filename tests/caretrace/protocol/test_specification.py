@@ -71,6 +71,8 @@ def test_every_tag_in_the_code_stands_in_the_table_of_tags_and_the_other_way_rou
         for node in ast.walk(syntax_of(path)):
             if isinstance(node, ast.Constant) and isinstance(node.value, bytes):
                 in_code |= set(TAG.findall(node.value.decode("latin-1")))
+            elif isinstance(node, ast.JoinedStr):
+                in_code |= set(TAG.findall(ast.unparse(node)))
 
     assert in_code == {row[0].strip("`") for row in rows("README", r"`CARETRACE/.*`")}
 
