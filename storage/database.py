@@ -26,7 +26,7 @@ import errno
 import os
 import re
 import shutil
-import time
+import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -158,23 +158,26 @@ class ReadsInProgress:
         """Let reads begin."""
         self._inside: list[None] = []
         self._is_closed = False
+        self._have_ended = threading.Event()
 
     def __enter__(self) -> None:
         """Count a read, unless the database is closed."""
         self._inside.append(None)
         if self._is_closed:
-            self._inside.pop()
+            self.__exit__()
             raise DatabaseError("the database is closed")
 
     def __exit__(self, *_: object) -> None:
         """Note the end of a read."""
         self._inside.pop()
+        if self._is_closed and not self._inside:
+            self._have_ended.set()
 
     def end(self) -> None:
         """Refuse new reads, and wait for those that have begun."""
         self._is_closed = True
-        while self._inside:
-            time.sleep(0.001)
+        if self._inside:
+            self._have_ended.wait()
 
 
 class Reader:
