@@ -74,8 +74,10 @@ class Terminal:
         until(lambda: is_so() or (self._read() and is_so()), tell=lambda: self.seen)
 
     def _read(self) -> bool:
-        ready, _, _ = select.select([self.master], [], [], 0.1)
-        if not ready:
+        # select.select refuses a descriptor above 1023.
+        watched = select.poll()
+        watched.register(self.master, select.POLLIN)
+        if not watched.poll(100):
             return False
         try:
             piece = os.read(self.master, 4096)
