@@ -7,7 +7,7 @@ from pathlib import Path
 from setuptools import Distribution, Extension, setup
 
 ROOT = Path(__file__).resolve().parent
-# docs/cli.md has a section for each command, with its help text.
+# docs/reference/commands.md has each command's help text. It is committed, because a build cannot import the commands.
 SECTION = re.compile(r"^#+ `(caretrace[^`]*)`\n\n```text\n(.*?)\n```$", re.MULTILINE | re.DOTALL)
 # It explains the common options once, and a command's section only names them.
 COMMON_OPTIONS = re.compile(r"^## Common options\n.*?```text\n(.*?)```", re.MULTILINE | re.DOTALL)
@@ -22,7 +22,7 @@ def compiled_part() -> Extension:
 
 def manual_pages() -> dict[str, str]:
     """Return a manual page for each command, by its file name."""
-    reference = (ROOT / "docs" / "cli.md").read_text("utf-8")
+    reference = (ROOT / "docs" / "reference" / "commands.md").read_text("utf-8")
     common = {line.split()[0]: line for line in COMMON_OPTIONS.findall(reference)[0].splitlines()}
 
     def explained(names: re.Match[str]) -> str:

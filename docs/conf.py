@@ -28,7 +28,7 @@ CONTENTS = {
         "Researchers <docs/guide/researcher>",
         "Manufacturers and pharmacies <docs/guide/products>",
     ],
-    "Reference": ["docs/cli", "docs/library-reference", "docs/http", "docs/spec/README", "docs/law", "CHANGELOG"],
+    "Reference": ["docs/reference/README", "docs/cli", "docs/http", "docs/spec/README", "docs/law", "CHANGELOG"],
     "Design": [
         "docs/architecture",
         "docs/security",
@@ -45,14 +45,15 @@ BELOW = {
     "docs/law": ["templates/*"],
     "docs/library": ["../examples/README"],
     "docs/operating": re.findall(r"\((operating/(?!go-live)[\w-]+)\.md", OPERATING),
+    "docs/reference/README": ["*"],
     "docs/spec/README": ["*"],
     "docs/spec/contracts": ["contracts/*"],
 }
 """The pages that the sidebar shows below a page."""
 
 KINDS = (
-    ("docs/(operating/(settings|metrics)|http|law|security|glossary)", "Reference", 0.75),
-    ("docs/(cli|library-reference|templates/.*)|CHANGELOG", "Reference", 0.55),
+    ("docs/(reference/(settings|metrics)|cli|http|law|security|glossary)", "Reference", 0.75),
+    ("docs/(reference/.*|templates/.*)|CHANGELOG", "Reference", 0.55),
     ("docs/spec/.*", "Specification", 0.5),
     ("docs/(adr/.*|contributing)", "Design", 0.45),
     ("docs/(architecture|reliability|performance|scaling)", "Design", 0.8),

@@ -42,7 +42,7 @@ class RefusalEvent(Struct, kw_only=True):
 class Event(Struct, kw_only=True):
     """Something that a transaction has done. Its ``kind``, such as ``consent.granted``, decides which fields it has.
 
-    docs/spec/contracts/events.md lists the fields of each kind. Here, the names of times have no unit.
+    docs/reference/events.md lists the fields of each kind. Here, the names of times have no unit.
     """
 
     kind: str

@@ -1,4 +1,4 @@
-"""The state entries that the rules of several subjects share (docs/spec/contracts/state.md).
+"""The state entries that the rules of several subjects share (docs/reference/state.md).
 
 An entry that belongs to one subject is declared beside its rules.
 """

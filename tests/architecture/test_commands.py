@@ -61,14 +61,14 @@ def test_every_option_of_a_command_says_what_it_does(path: str, command: click.C
 
 @pytest.mark.parametrize("path", [path for path, _ in LEAVES])
 def test_a_command_stands_in_the_reference(path: str) -> None:
-    reference = (ROOT / "docs" / "cli.md").read_text()
+    reference = (ROOT / "docs" / "reference" / "commands.md").read_text()
 
-    assert re.search(rf"{re.escape(path)}(?![\w-])", reference), f"docs/cli.md does not name {path!r}"
+    assert re.search(rf"{re.escape(path)}(?![\w-])", reference), f"the reference does not name {path!r}"
 
 
 def test_the_reference_names_no_command_that_does_not_exist() -> None:
     known = {path for path, _ in EVERY}
-    reference = (ROOT / "docs" / "cli.md").read_text()
+    reference = (ROOT / "docs" / "reference" / "commands.md").read_text()
 
     headings = re.findall(r"^#+ `?(caretrace(?: [a-z-]+)*)`?", reference, flags=re.MULTILINE)
 

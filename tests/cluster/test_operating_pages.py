@@ -100,10 +100,10 @@ def test_every_command_of_a_page_does_in_its_order_what_it_says(machines: Machin
         machines.type_in(command)
 
 
-def test_every_page_is_typed_or_generated_or_needs_another_system() -> None:
+def test_every_page_is_typed_or_needs_another_system() -> None:
     # A provider of logins, an EHR, a mail server, systemd's journal, a proxy, a load balancer.
     needing = {"logins.md", "access-log.md", "source.md", "patients-without-a-key.md", "mail.md"}
     needing |= {"security-events.md", "network.md", "data-centre.md", "standby.md"}
-    typed, generated = {*PAGES, "officers.md", "go-live.md"}, {"settings.md", "metrics.md"}
+    typed = {*PAGES, "officers.md", "go-live.md"}
 
-    assert {path.name for path in FOLDER.iterdir()} == typed | generated | needing
+    assert {path.name for path in FOLDER.iterdir()} == typed | needing

@@ -30,7 +30,11 @@ from tests.support.source_tree import ROOT
 from tests.support.state_forms import FORMS
 from tests.support.state_forms import TABLES as STATE_TABLES
 
-PAGES = [ROOT / "docs" / "spec" / "contracts.md", *sorted((ROOT / "docs" / "spec" / "contracts").glob("*.md"))]
+PAGES = [
+    ROOT / "docs" / "spec" / "contracts.md",
+    *sorted((ROOT / "docs" / "spec" / "contracts").glob("*.md")),
+    *(ROOT / "docs" / "reference" / f"{name}.md" for name in ("events", "refusals", "state")),
+]
 VERIFIER = ROOT / "cli" / "trail_lines.py"
 MARKED = re.compile(r"(<!-- table: (\w+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
