@@ -40,9 +40,9 @@ class Machines:
         line = TYPED_BY.sub("", command)
         if typed_by and typed_by[1] == "each hospital":
             for name in FOUNDERS:
-                self._type_at(name, line.replace("north", name))
+                self._type_at(name, line.replace("north", name), command if name == "north" else "")
         else:
-            self._type_at(typed_by[1] if typed_by else "north", line)
+            self._type_at(typed_by[1] if typed_by else "north", line, command)
 
     def lose(self, name: str) -> None:
         """Take a hospital's disk away."""
@@ -56,7 +56,7 @@ class Machines:
         for node in self.nodes:
             node.wait()
 
-    def _type_at(self, name: str, line: str) -> None:
+    def _type_at(self, name: str, line: str, as_written: str) -> None:
         port = self.port + HOSPITALS.index(name)
         for here, there in (
             (f"--host {name}.example", f"--host 127.0.0.1 --port {port}"),
@@ -76,7 +76,7 @@ class Machines:
                 words = [str(self.programs / "caretrace"), *shlex.split(line)[1:]]
                 self.nodes.append(subprocess.Popen(words, cwd=self.folder, env=environment, stdout=log, stderr=log))
         else:
-            Reader(self.folder, environment, self.answers).type_in(line)
+            Reader(self.folder, environment, self.answers).type_in(line, as_written)
 
 
 @pytest.fixture(scope="module")
