@@ -13,6 +13,7 @@ from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, BinaryIO, Literal
 
+import click
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
@@ -24,6 +25,13 @@ from caretrace.protocol.codec import MemberName
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, GenesisError, Member, load_file
 from cli.command import read_input, user
 from node.config import Home, multiaddr, parse_config
+
+USUAL_PORT = 4101
+YEARS = click.IntRange(0, 200)
+ABOUT_RETENTION = (
+    "Patients can ask for the erasure of a record. If a law requires you to keep records, the node keeps each one for "
+    "that many years after the record's year. With 0, it destroys the record at once."
+)
 
 if TYPE_CHECKING:
     import subprocess

@@ -3,7 +3,7 @@
 import gzip
 import secrets
 import zlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from hashlib import file_digest
 from io import BufferedReader
@@ -11,8 +11,11 @@ from itertools import chain
 from pathlib import Path
 from typing import NamedTuple
 
-from caretrace.client.errors import CareTraceError, Exit
-from node.access_log.intake import FormError, HeaderError
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from node.access_log.intake import (
+    FormError,
+    HeaderError,
+)
 from node.workbooks import WorkbookError, is_workbook, visible_files, whole_sheets
 
 _GZIP = b"\x1f\x8b"
@@ -99,3 +102,24 @@ def _reader(lines: Iterator[str]) -> Callable[[int], bytes]:
         return bytes(data)
 
     return read
+
+
+def forms_note(shortened: Collection[str]) -> str:
+    """Warn of patients' numbers that the log also has in another form; empty if there are none."""
+    if not shortened:
+        return ""
+    form = "with leading zeros or without separators"
+    found = f"the log also has {len(shortened)} of these numbers {form}, such as {min(shortened)}"
+    return f"{found}. They count as other patients. If a spreadsheet has saved this file, import the original."
+
+
+def named_columns(columns: Sequence[str], fields: Mapping[str, str]) -> dict[str, str]:
+    """Read the values of ``--column``.
+
+    Raises:
+        CareTraceError: one names no field.
+    """
+    named = {field.strip().lower(): title for field, _, title in (each.partition("=") for each in columns)}
+    if wrong := [field for field, title in named.items() if field not in fields or not title]:
+        raise usage_error(f"--column {wrong[0]} is not FIELD=TITLE", f"the fields are {', '.join(fields)}")
+    return named

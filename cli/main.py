@@ -1,7 +1,4 @@
-"""The program ``caretrace``: finds the command, loads only its module, and reports errors without a traceback.
-
-``help``, ``version`` and ``completion`` are here, because they are about the program itself.
-"""
+"""The program ``caretrace``: finds the command, loads only its module, and reports errors without a traceback."""
 
 import gc
 import json
@@ -14,11 +11,7 @@ from typing import Any
 import click
 
 from caretrace.client.errors import CareTraceError, Exit
-from cli.command import Answer, CommandError, Noun, Verb
-from cli.layout import facts
-
-# --- The program ------------------------------------------------------------------------------------------------------
-
+from cli.command import CommandError, Noun
 
 SECTIONS = {
     "Try it": {
@@ -27,56 +20,56 @@ SECTIONS = {
         "bench": "testnet.bench:bench",
     },
     "For patients": {
-        "key": "cli.key:key",
-        "consent": "cli.consent:consent",
-        "audit": "cli.trail:audit",
-        "mail": "cli.mail:mail",
-        "outbox": "cli.outbox:outbox",
+        "key": "cli.commands.key:key",
+        "consent": "cli.commands.consent.consent:consent",
+        "audit": "cli.commands.audit.audit:audit",
+        "mail": "cli.commands.mail:mail",
+        "outbox": "cli.commands.outbox:outbox",
     },
     "For clinicians and the desk": {
-        "patient": "cli.people:patient",
-        "record": "cli.record:record",
-        "access": "cli.access:access",
-        "treatment": "cli.treatment:treatment",
+        "patient": "cli.commands.patient.patient:patient",
+        "record": "cli.commands.record.record:record",
+        "access": "cli.commands.access.access:access",
+        "treatment": "cli.commands.treatment:treatment",
     },
     "For privacy officers and auditors": {
-        "officer": "cli.officer:officer",
-        "receipt": "cli.receipt:receipt",
-        "ledger": "cli.ledger:ledger",
-        "evidence": "cli.members:evidence",
+        "officer": "cli.commands.officer.officer:officer",
+        "receipt": "cli.commands.receipt:receipt",
+        "ledger": "cli.commands.ledger:ledger",
+        "evidence": "cli.commands.evidence:evidence",
     },
     "For pharmacies and researchers": {
-        "product": "cli.product:product",
-        "study": "cli.study:study",
+        "product": "cli.commands.product.product:product",
+        "study": "cli.commands.study.study:study",
     },
     "For hospital IT, to set up": {
-        "init": "cli.init:init",
-        "found": "cli.found:found",
-        "join": "cli.join:join",
-        "setup": "cli.setup:setup",
-        "members": "cli.members:members",
-        "login": "cli.login:login",
-        "practitioner": "cli.people:practitioner",
-        "staff": "cli.people:staff",
-        "source": "cli.source:source",
+        "init": "cli.commands.init:init",
+        "found": "cli.commands.found:found",
+        "join": "cli.commands.join:join",
+        "setup": "cli.commands.setup.setup:setup",
+        "members": "cli.commands.members.members:members",
+        "login": "cli.commands.login:login",
+        "practitioner": "cli.commands.practitioner:practitioner",
+        "staff": "cli.commands.staff:staff",
+        "source": "cli.commands.source:source",
     },
     "For hospital IT, every day": {
-        "start": "cli.running:start",
-        "stop": "cli.running:stop",
-        "status": "cli.status:status",
-        "health": "cli.status:health",
-        "peers": "cli.status:peers",
-        "doctor": "cli.doctor:doctor",
-        "web": "cli.web:web",
-        "gateway": "cli.web:gateway",
-        "vault": "cli.vault:vault",
-        "backup": "cli.backup:backup",
-        "restore": "cli.backup:restore",
+        "start": "cli.commands.start:start",
+        "stop": "cli.commands.stop:stop",
+        "status": "cli.commands.status:status",
+        "health": "cli.commands.health:health",
+        "peers": "cli.commands.peers:peers",
+        "doctor": "cli.commands.doctor:doctor",
+        "web": "cli.commands.web:web",
+        "gateway": "cli.commands.gateway:gateway",
+        "vault": "cli.commands.vault.vault:vault",
+        "backup": "cli.commands.backup:backup",
+        "restore": "cli.commands.restore.restore:restore",
     },
     "About this program": {
-        "help": "cli.main:help_",
-        "version": "cli.main:version",
-        "completion": "cli.main:completion",
+        "help": "cli.commands.help:help_",
+        "version": "cli.commands.version:version",
+        "completion": "cli.commands.completion:completion",
     },
 }
 """The headings of the help, each with the module and name of its commands."""
@@ -201,71 +194,6 @@ def main() -> None:
     finally:
         # Else Python looks for garbage in all modules while it exits, which takes a fifth of a command's time.
         gc.freeze()
-
-
-# --- caretrace help, version and completion ---------------------------------------------------------------------------
-
-
-@click.command("help", cls=Verb, example="caretrace help consent grant")
-@click.argument("words", metavar="[COMMAND]...", nargs=-1)
-@click.pass_context
-def help_(ctx: click.Context, words: tuple[str, ...]) -> Answer:
-    """Show the help of a command."""
-    place = ctx.find_root()
-    for word in words:
-        if not isinstance(place.command, click.Group):
-            raise click.UsageError(f"{place.command_path} has no command {word!r}", place)
-        name, command, _ = place.command.resolve_command(place, [word])
-        assert command is not None, "an unknown word has raised an error"
-        place = click.Context(command, parent=place, info_name=name)
-    return Answer({"command": place.command_path, "help": place.get_help()}, place.get_help())
-
-
-@click.command(cls=Verb, example="caretrace version --json")
-def version() -> Answer:
-    """Show the version of CareTrace, and whether its dependencies have the versions that it was tested with."""
-    # Imported late, because every command loads this file.
-    import platform
-    from importlib.metadata import version as version_of
-
-    from caretrace.merkle.list_tree import IS_COMPILED
-    from cli.dependencies import describe, untested
-
-    fields = {
-        "version": version_of("caretrace"),
-        "python": platform.python_version(),
-        "pynacl": version_of("pynacl"),
-        "compiled": IS_COMPILED,
-    }
-    others = untested()
-    text = facts([*fields.items(), ("dependencies", describe(others))])
-    listed = None if others is None else [each._asdict() for each in others]
-    return Answer({**fields, "untested": listed}, text)
-
-
-_PROGRAM = "caretrace"
-_VARIABLE = "_CARETRACE_COMPLETE"
-
-
-@click.command(
-    cls=Verb,
-    example=(
-        'eval "$(caretrace completion bash)"          # in ~/.bashrc\n'
-        'eval "$(caretrace completion zsh)"           # in ~/.zshrc\n'
-        "caretrace completion fish | source           # in ~/.config/fish/config.fish"
-    ),
-)
-@click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
-@click.pass_context
-def completion(ctx: click.Context, shell: str) -> Answer:
-    """Print the completion script for a shell."""
-    from click.shell_completion import get_completion_class
-
-    kind = get_completion_class(shell)
-    assert kind is not None, "click completes all three shells"
-    root = ctx.find_root().command
-    script = kind(root, {}, _PROGRAM, _VARIABLE).source()
-    return Answer({"shell": shell, "script": script}, script)
 
 
 if __name__ == "__main__":

@@ -1,9 +1,8 @@
-"""Runs a node: ``caretrace start`` and ``stop``."""
+"""Runs a node in this process or in the background, and notes how it ended."""
 
 import gc
 import os
 import shlex
-import signal
 import sys
 import time
 from contextlib import suppress
@@ -11,28 +10,22 @@ from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
-import click
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.merkle.list_tree import IS_COMPILED
-from caretrace.protocol.genesis import GENESIS_BYTES_MAX, as_rendered, load_file
-from cli.command import Answer, Verb, read_input
+from cli.command import Answer
 from cli.home import (
     PROVE_APPOINTED,
-    as_owner,
     load_appointed,
     load_card,
     load_genesis,
     require_owner,
-    running_pid,
     start_holding,
 )
-from cli.options import FILE, FOLDER, passphrase
 from cli.passphrases import Passphrases
-from cli.session import home_of
 from node.config import (
     Config,
     Home,
@@ -42,9 +35,6 @@ from node.config import (
 if TYPE_CHECKING:
     import subprocess
 
-_STOP_S = 30.0
-_LOOK_FOR_END_S = 0.05
-
 
 class Ending(msgspec.Struct, frozen=True):
     """The error that ended a node, and a hint if there is one."""
@@ -53,28 +43,6 @@ class Ending(msgspec.Struct, frozen=True):
     code: str
     message: str
     hint: str | None
-
-
-@click.command(
-    cls=Verb, example="caretrace start --home /var/lib/caretrace --passphrase-file /etc/caretrace/passphrase"
-)
-@click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
-@click.option("--genesis", metavar="FILE", type=FILE, help="The network's genesis file, for the first start.")
-@click.option("--no-heal", "keeps", is_flag=True, help="Stop if the ledger is damaged, instead of fetching it again.")
-@passphrase
-def start(home: Path | None, genesis: Path | None, keeps: bool, passphrases: Passphrases) -> Answer:
-    """Run a node in the foreground until it is stopped.
-
-    If the ledger is damaged or missing, the node moves it to data/quarantine and fetches it from the other members.
-
-    The log goes to standard error. SIGTERM and SIGINT stop the node cleanly, a second one immediately. SIGHUP makes it
-    read its log level and address again.
-    """
-    place = home_of(home)
-    if genesis:
-        load_key_file(place.key_file)
-        _place_genesis(place, genesis)
-    return run_node(place, passphrases, heals=not keeps)
 
 
 def run_node(home: Home, passphrases: Passphrases, *, heals: bool = True) -> Answer:
@@ -136,18 +104,6 @@ def _ending_file(home: Home) -> Path:
     return home.run_folder / "ending.json"
 
 
-def _place_genesis(home: Home, source: Path) -> None:
-    data = as_rendered(read_input(source, GENESIS_BYTES_MAX))
-    load_file(data)
-    try:
-        with as_owner(home.path):
-            write_private(home.genesis_file, data, replace=False)
-    except FileExistsError:
-        if as_rendered(home.genesis_file.read_bytes()) != data:
-            detail = f"{home.genesis_file} belongs to another network than {source}"
-            raise CareTraceError("genesis.exists", detail, hint="create another home for it") from None
-
-
 def check_membership(home: Home, config: Config, keys: KeyFile) -> None:
     """Check that a home's keys and genesis belong together, as far as the home shows it.
 
@@ -177,34 +133,6 @@ def _is_new(home: Home, config: Config, keys: KeyFile) -> bool:
         return False
     card = load_card(home.card_file)
     return (card.name, card.node_key) == (config.name, keys.public["node"].hex())
-
-
-@click.command(cls=Verb, example="caretrace stop --home /var/lib/caretrace")
-@click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
-@click.option(
-    "--timeout",
-    "timeout_s",
-    metavar="SECONDS",
-    type=click.FloatRange(min=0.1),
-    default=_STOP_S,
-    show_default=True,
-    help="How long to wait until it has ended.",
-)
-def stop(home: Path | None, timeout_s: float) -> Answer:
-    """Stop a home's node, and wait until it has ended."""
-    place = home_of(home)
-    pid = running_pid(place)
-    if pid is None:
-        raise CareTraceError("node.not_running", f"no node is running in {place.path}", exit_code=Exit.UNREACHABLE)
-    os.kill(pid, signal.SIGTERM)
-    deadline = time.monotonic() + timeout_s
-    while running_pid(place) == pid:
-        if time.monotonic() > deadline:
-            raise CareTraceError(
-                "node.still_running", f"process {pid} has not ended in {timeout_s:g} s", hint=f"kill {pid}"
-            )
-        time.sleep(_LOOK_FOR_END_S)
-    return Answer({"home": str(place.path), "pid": pid}, f"stopped: process {pid}")
 
 
 def start_in_background(home: Home, output: BinaryIO) -> "subprocess.Popen[bytes] | None":

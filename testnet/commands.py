@@ -29,7 +29,7 @@ from caretrace.keys.private_file import write_private
 from caretrace.protocol.block import EngineName
 from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.command import Answer, Noun
-from cli.founding import draft_genesis, sign_draft, usual_parameters, with_few
+from cli.founding.draft import draft_genesis, sign_draft, usual_parameters, with_few
 from cli.home import NewHome, create_home, home_option
 from cli.layout import table
 from cli.options import allow_fewer

@@ -9,7 +9,7 @@ from statistics import median
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.signatures import public_key_of, sign, verify_signature
-from cli.doctor import fsync_ms
+from cli.commands.doctor import fsync_ms
 from testnet.cluster import Cluster, ClusterError, NodePlace
 
 _VERIFICATIONS = 10_000  # A virtual machine's speed varies by a tenth from one fifth of a second to the next.

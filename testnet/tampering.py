@@ -4,7 +4,7 @@ import shutil
 from typing import TYPE_CHECKING
 
 from caretrace.answers.ledger import LedgerDamage
-from cli.ledger import verify_folder
+from cli.commands.ledger import verify_folder
 from testnet.cluster import Cluster, ClusterError, NodePlace, stop_node
 
 if TYPE_CHECKING:

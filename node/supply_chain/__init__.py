@@ -18,5 +18,5 @@
 | ``serials`` | stores and fetches the lists of serial numbers |
 | ``epcis`` | reads and stores the events of trading partners |
 
-The sentences and the advice for a verdict are in ``cli/product.py``, and for the pages in ``node/web/words``.
+The sentences and the advice for a verdict are in ``cli/commands/product``, and for the pages in ``node/web/words``.
 """

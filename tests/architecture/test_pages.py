@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 
-from cli.main import caretrace
+from cli.main import COMMANDS, caretrace
 from node.replication.wire import HEADS_TOPIC, TRANSACTIONS_TOPIC
 from tests.support.source_tree import PACKAGES, ROOT, files, shown, syntax_of
 
@@ -117,21 +117,17 @@ def test_the_table_of_subjects_marks_exactly_the_files_that_exist() -> None:
     assert {path for path, mark in cells.items() if mark} == {path for path in cells if (ROOT / path).exists()}
 
 
-def test_the_table_of_commands_leads_to_the_file_of_each_command() -> None:
-    ((_, *rows),) = tables("contributing.md", "file | commands")
-    listed = {command: path for path, commands in rows for command in commands.split(", ")}
+def test_a_command_is_in_the_file_or_package_of_its_first_word() -> None:
+    def modules(command: click.Command) -> Iterator[str]:
+        yield command.callback.__module__
+        if isinstance(command, click.Group):
+            context = click.Context(command)
+            for name in command.list_commands(context):
+                yield from modules(command.get_command(context, name))
 
-    def exceptions(group: click.Group, words: tuple[str, ...], usual: str) -> Iterator[tuple[str, str]]:
-        context = click.Context(group)
-        for name in group.list_commands(context):
-            command = group.get_command(context, name)
-            path = command.callback.__module__.replace(".", "/") + ".py"
-            if path != (usual or f"cli/{name}.py"):
-                yield " ".join((*words, name)), path
-            if isinstance(command, click.Group):
-                yield from exceptions(command, (*words, name), path)
+    found = {word: set(modules(caretrace.get_command(click.Context(caretrace), word))) for word in COMMANDS}
 
-    assert listed == dict(exceptions(caretrace, (), ""))
+    assert [(word, each) for word in found for each in found[word] if word not in each.split(".")[:3]] == []
 
 
 def test_each_name_that_a_contributor_must_look_for_is_defined_in_its_file() -> None:

@@ -40,9 +40,11 @@ def test_only_commands_and_the_runtime_are_imported_by_name() -> None:
 
 
 def test_a_command_does_not_load_the_other_commands_of_its_group() -> None:
-    program = "import json, sys\nfrom cli.people import patient\nprint(json.dumps(sorted(sys.modules)))"
+    program = (
+        "import json, sys\nfrom cli.commands.patient.patient import patient\nprint(json.dumps(sorted(sys.modules)))"
+    )
 
     done = subprocess.run([sys.executable, "-c", program], cwd=ROOT, check=True, capture_output=True, text=True)
 
-    assert "cli.people" in json.loads(done.stdout)
-    assert "cli.export" not in json.loads(done.stdout)
+    assert "cli.commands.patient.patient" in json.loads(done.stdout)
+    assert "cli.commands.patient.export" not in json.loads(done.stdout)

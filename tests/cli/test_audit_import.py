@@ -11,8 +11,8 @@ import trio
 from msgspec.structs import replace
 
 from caretrace.keys.did import parse_did
-from cli import doctor
-from cli.doctor import check_sources
+from cli.commands import doctor
+from cli.commands.doctor import check_sources
 from node.access_log.lines import SourceState
 from node.config import parse_config
 from tests.support.ehr_events import MRN, audit_event

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-import cli.doctor
+import cli.commands.doctor
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.genesis import load_file
 from caretrace.protocol.members import Upgrade
@@ -180,10 +180,10 @@ def test_what_root_has_left_in_the_home_of_a_service_is_found(folder: Path) -> N
 
 
 def test_a_node_that_lost_its_vote_log_is_to_be_given_new_keys(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cli.doctor, "running_pid", lambda _: 1)
+    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
     status = {"name": "north", "why_not": [LOG_LOST]}
 
-    found = list(cli.doctor.examine(Home(folder / "north"), lambda: status))
+    found = list(cli.commands.doctor.examine(Home(folder / "north"), lambda: status))
 
     assert found[-1].try_this.startswith("caretrace members rekey --key north-organisation.key")
 
@@ -191,10 +191,10 @@ def test_a_node_that_lost_its_vote_log_is_to_be_given_new_keys(folder: Path, mon
 def test_a_node_whose_keys_were_just_replaced_is_only_to_be_restarted(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cli.doctor, "running_pid", lambda _: 1)
+    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
     status = {"name": "north", "why_not": [LOG_LOST], "service_key": "00" * 32}
 
-    found = list(cli.doctor.examine(Home(folder / "north"), lambda: status))
+    found = list(cli.commands.doctor.examine(Home(folder / "north"), lambda: status))
 
     assert found[-1].try_this.startswith("restart it: ")
 
@@ -216,9 +216,9 @@ def test_a_node_whose_keys_were_just_replaced_is_only_to_be_restarted(
 def test_a_node_without_a_vote_is_told_how_to_get_it_back(
     folder: Path, monkeypatch: pytest.MonkeyPatch, why: str, advised: list[str]
 ) -> None:
-    monkeypatch.setattr(cli.doctor, "running_pid", lambda _: 1)
+    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
 
-    found = list(cli.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "why_not": [why]}))
+    found = list(cli.commands.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "why_not": [why]}))
 
     assert all(each in found[-1].try_this for each in advised)
 
@@ -226,12 +226,12 @@ def test_a_node_without_a_vote_is_told_how_to_get_it_back(
 def test_a_node_that_still_uses_its_replaced_keys_is_to_be_restarted(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cli.doctor, "running_pid", lambda _: 1)
+    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
     replaced = (
         "its node key is not the one that the ledger states: it follows and has no vote, but 4 of 4 members refuse "
     )
 
-    found = list(cli.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "why_not": [replaced]}))
+    found = list(cli.commands.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "why_not": [replaced]}))
 
     assert found[-1].try_this.startswith("restart it; ")
 
@@ -244,18 +244,18 @@ def test_members_behind_a_firewall_are_waited_for_together(folder: Path, monkeyp
             together.wait()
         return False
 
-    monkeypatch.setattr(cli.doctor, "dials", dials)
+    monkeypatch.setattr(cli.commands.doctor, "dials", dials)
 
-    found = {each.subject: each.state for each in cli.doctor.examine(Home(folder / "north"), dict)}
+    found = {each.subject: each.state for each in cli.commands.doctor.examine(Home(folder / "north"), dict)}
 
     assert [found[name] for name in NAMES if name != "north"] == ["doubtful"] * 3
 
 
 def test_a_founder_that_has_left_the_network_is_not_looked_for(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(cli.doctor, "running_pid", lambda _: 1)
+    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
     status = {"name": "north", "peers": [{"name": "east"}, {"name": "south"}]}
 
-    found = {each.subject for each in cli.doctor.examine(Home(folder / "north"), lambda: status)}
+    found = {each.subject for each in cli.commands.doctor.examine(Home(folder / "north"), lambda: status)}
 
     assert found & {"east", "south", "west"} == {"east", "south"}
 
@@ -263,14 +263,14 @@ def test_a_founder_that_has_left_the_network_is_not_looked_for(folder: Path, mon
 def test_each_member_with_whom_no_record_can_be_exchanged_is_named(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(cli.doctor, "running_pid", lambda _: 1)
+    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
     peers = [
         {"name": "east", "connected": True},
         {"name": "south", "connected": True, "via": "east", "why": "no answer"},
         {"name": "newcomer", "connected": False, "why": "connection refused"},
     ]
 
-    findings = cli.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "peers": peers})
+    findings = cli.commands.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "peers": peers})
 
     found = {each.subject: (each.state, each.detail) for each in findings}
     assert found["east"] == ("good", "connected")
@@ -311,9 +311,9 @@ def test_a_wrong_password_of_the_proxy_is_sent_once_and_no_member_is_blamed(fold
 def test_a_node_that_was_not_restarted_after_an_upgrade_is_found(
     folder: Path, monkeypatch: pytest.MonkeyPatch, release: str, is_found: bool
 ) -> None:
-    monkeypatch.setattr(cli.doctor, "running_pid", lambda _: 1)
+    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
 
-    found = list(cli.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "release": release}))
+    found = list(cli.commands.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "release": release}))
 
     assert ("program" in {each.subject for each in found}) is is_found
 
@@ -381,7 +381,7 @@ def test_a_folder_that_takes_no_writes_is_bad(name: str, folder: Path) -> None:
     path = folder / "north" / name
     path.mkdir(exist_ok=True)
     with refusing_writes(path):
-        findings = list(cli.doctor.examine(Home(path.parent), dict))
+        findings = list(cli.commands.doctor.examine(Home(path.parent), dict))
 
     assert [each.subject for each in findings if each.state == "bad"] == [name]
 

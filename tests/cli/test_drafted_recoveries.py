@@ -6,7 +6,14 @@ import pytest
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.block import Validator, ValidatorSet
 from caretrace.protocol.epochs import Reopening
-from cli.reopening import NodeStanding, _check_reached, _Peer, _Standing, warning_without_vote, warnings_of
+from cli.commands.members.recover import (
+    NodeStanding,
+    _check_reached,
+    _Peer,
+    _Standing,
+    warning_without_vote,
+    warnings_of,
+)
 from tests.support.live_node import LiveChain
 from tests.support.operated_nodes import Operated
 from tests.support.recoveries import new_keys, recovery

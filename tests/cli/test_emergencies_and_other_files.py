@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-import cli.emergency
+import cli.commands.access.emergency
 from node.people.patient_names import LinkedFiles
 from tests.support.operated_nodes import Operated
 
@@ -61,8 +61,10 @@ def test_from_version_1_on_a_program_must_say_why(draft: Operated) -> None:
 
 def test_a_person_is_asked_what_happened_until_they_say_it(network: Operated, monkeypatch: pytest.MonkeyPatch) -> None:
     answers = iter(["  ", "found unconscious"])
-    monkeypatch.setattr(cli.emergency.click, "prompt", lambda *_, **__: next(answers))
-    monkeypatch.setattr(cli.emergency, "sys", type("Terminal", (), {"stdin": type("In", (), {"isatty": lambda: True})}))
+    monkeypatch.setattr(cli.commands.access.emergency.click, "prompt", lambda *_, **__: next(answers))
+    monkeypatch.setattr(
+        cli.commands.access.emergency, "sys", type("Terminal", (), {"stdin": type("In", (), {"isatty": lambda: True})})
+    )
 
     case = network.ask(*OPENING)["case"]
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cli.record_import import BundleError, read_file
+from cli.commands.record.record_import import BundleError, read_file
 from node.fhir.facts import facts_of
 from node.fhir.file_formats import resource_in_xml
 

@@ -14,12 +14,13 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.genesis import Parameters, load_file
-from cli import admission, ceremony, meeting, questions
-from cli.founding import Draft, draft_genesis, load_draft, sign_draft
+from cli import questions
+from cli.founding import admission, ceremony, meeting
+from cli.founding.draft import Draft, draft_genesis, load_draft, sign_draft
+from cli.founding.invitation import Invitation, read_invitation
+from cli.founding.newcomer import HomeOptions, Newcomer, prepare
+from cli.founding.spoken_words import WORDS, promise_of, words_of
 from cli.home import Card
-from cli.invitation import Invitation, read_invitation
-from cli.newcomer import HomeOptions, Newcomer, prepare
-from cli.spoken_words import WORDS, promise_of, words_of
 from node.config import parse_multiaddr
 from tests.support.members import free_port
 from tests.support.patience import PATIENCE_S, until

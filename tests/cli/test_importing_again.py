@@ -41,7 +41,7 @@ async def test_an_import_gives_the_right_answers(tmp_path: Path, name: str) -> N
 async def test_the_answers_are_the_same_if_each_entry_takes_its_own_request(
     tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.record_import._SINGLE_RECORDS_MAX", 1)
+    monkeypatch.setattr("cli.commands.record.record_import._SINGLE_RECORDS_MAX", 1)
     async with hospital(tmp_path, 0) as play:
         await play.run(CASES[name], by_import)
 
@@ -50,7 +50,7 @@ async def test_the_answers_are_the_same_if_each_entry_takes_its_own_request(
 async def test_the_answers_are_the_same_for_an_entry_that_is_too_large_for_a_batch(
     tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("cli.record_import._PARCEL_BYTES_MAX", 1)
+    monkeypatch.setattr("cli.commands.record.record_import._PARCEL_BYTES_MAX", 1)
     async with hospital(tmp_path, 2) as play:
         await play.run(CASES[name], by_import)
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from caretrace.client.errors import CareTraceError, Exit
-from cli.packs import goods, label, preview, read_pack_list
+from cli.commands.product.packs import goods, label, preview, read_pack_list
 
 NAMED = {"gtin": "00614141123452", "lot": "A-17", "expiry_s": 1_846_022_399}  # 2028-06-30
 SERIALS = ["7100", "7101"]

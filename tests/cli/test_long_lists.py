@@ -6,7 +6,7 @@ from caretrace.protocol.access import RequestAccess
 from caretrace.protocol.codec import parse_typed_id, typed_id
 from caretrace.protocol.consent import EndExclusion, Exclude
 from caretrace.protocol.transaction import derived_id
-from cli import access
+from cli.commands.access import access
 from tests.support.operated_nodes import Operated
 from tests.support.provisions import provision
 from tests.support.told import holder

@@ -2,7 +2,7 @@ import json
 import tracemalloc
 from pathlib import Path
 
-from cli.record_import import read_file
+from cli.commands.record.record_import import read_file
 from node.fhir.facts import referred_first
 
 

@@ -8,8 +8,8 @@ from zipfile import ZipFile
 
 import pytest
 
-from cli import export as export_module
-from cli.export import ExportedRecords
+from cli.commands.patient import export as export_module
+from cli.commands.patient.export import ExportedRecords
 from tests.cli.conftest import enrol
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import PATIENCE_S

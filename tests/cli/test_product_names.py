@@ -8,7 +8,7 @@ from openpyxl import Workbook
 
 from caretrace.answers.product import Product
 from caretrace.client.errors import CareTraceError
-from cli.catalog import ProductTables
+from cli.commands.product.catalog import ProductTables
 from tests.support.operated_nodes import Operated, operated
 from tests.support.supply import GTIN
 

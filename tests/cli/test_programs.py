@@ -6,7 +6,7 @@ import pytest
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.members import proposed_upgrade
 from caretrace.protocol.versions import how_to_support, supported_version
-from cli.members import Upgrades
+from cli.commands.members.members import Upgrades
 
 SOON_S = int(time.time()) + 3600
 

@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-import cli.members
+import cli.commands.members.members
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import create_key_file, load_key_file
 from caretrace.protocol.members import KeysReplaced
@@ -88,7 +88,7 @@ def test_a_command_that_is_interrupted_changes_nothing_and_the_next_one_finishes
         raise CareTraceError("interrupted", "as by a cut of power")
 
     with monkeypatch.context() as patched:
-        patched.setattr(cli.members, step, interrupted)
+        patched.setattr(cli.commands.members.members, step, interrupted)
         rekey(network, exit_code=1)
     between, waiting = load_key_file(home.key_file).public, load_key_file(home.next_key_file).public
     rekey(network)
@@ -103,13 +103,13 @@ def test_a_command_that_is_interrupted_changes_nothing_and_the_next_one_finishes
 def test_a_transaction_that_landed_unheard_is_found(
     network: Operated, home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    real = cli.members.write_for_organisation
+    real = cli.commands.members.members.write_for_organisation
 
     def unheard(*arguments: Any) -> None:
         real(*arguments)
         raise CareTraceError("tx.not_committed", "as where the answer was lost")
 
-    monkeypatch.setattr(cli.members, "write_for_organisation", unheard)
+    monkeypatch.setattr(cli.commands.members.members, "write_for_organisation", unheard)
 
     rekey(network)
 
@@ -133,7 +133,7 @@ def test_a_node_that_never_heard_of_its_new_keys_takes_another_members_proof_tha
     prove()
     for step in ("write_for_organisation", "appoint"):
         with monkeypatch.context() as patched:
-            patched.setattr(cli.members, step, cut_off)
+            patched.setattr(cli.commands.members.members, step, cut_off)
             rekey(network, exit_code=1)
         if step == "write_for_organisation":
             too_early = rekey(network, "--appointed", proof, "--epochs", epochs, exit_code=1)
@@ -141,7 +141,7 @@ def test_a_node_that_never_heard_of_its_new_keys_takes_another_members_proof_tha
     network.chain.register(Actor("pat"), "south")
     prove()
     without_epochs = rekey(network, "--appointed", proof, exit_code=6)
-    monkeypatch.setattr(cli.members, "write_for_organisation", cut_off)
+    monkeypatch.setattr(cli.commands.members.members, "write_for_organisation", cut_off)
 
     rekey(network, "--appointed", proof, "--epochs", epochs)
 

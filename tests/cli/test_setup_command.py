@@ -12,7 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, load_pem_private_key, pkcs12
 
 from caretrace.keys.server_certificate import ServerCertificate
-from cli import setup_parts
+from cli.commands.setup import parts as setup_parts
 from cli.service import home_and_service
 from cli.settings_file import with_settings
 from node.logins.openid_client import OpenIdClient

@@ -13,7 +13,7 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from caretrace.protocol.study import SetResearchRule, add_names_clause
-from cli import study_export
+from cli.commands.study import export as study_export
 from node.fhir.elements import faults_in
 from node.research import export_lines, export_parts, exports
 from node.research.loinc_map import LoincMap

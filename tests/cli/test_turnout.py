@@ -7,7 +7,7 @@ import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import create_key_file
-from cli.members import Turnout
+from cli.commands.members.members import Turnout
 from tests.support import operated_nodes
 from tests.support.council import organisation
 from tests.support.operated_nodes import Operated

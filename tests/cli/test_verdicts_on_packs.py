@@ -4,8 +4,8 @@ from msgspec.structs import replace
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json
 from caretrace.protocol.product_state import ProvenPack
-from cli.packs import One
-from cli.product import require_proven
+from cli.commands.product.packs import One
+from cli.commands.product.product import require_proven
 
 ASKED = One("614141123452", "0042", "A-17")
 PROVEN = ProvenPack(

@@ -12,7 +12,7 @@ from threading import Thread
 import pytest
 
 from caretrace.client.http import Node
-from cli.web import Relay
+from cli.commands.web import Relay
 from tests.support.operated_nodes import Operated
 from tests.support.program import PATIENCE_S, PROGRAM, environment
 

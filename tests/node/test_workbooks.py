@@ -7,8 +7,8 @@ import pytest
 from openpyxl import Workbook, load_workbook
 
 from caretrace.client.errors import CareTraceError
+from cli.commands.product.packs import read_pack_list
 from cli.import_files import read_parts
-from cli.packs import read_pack_list
 from node.research.loinc_map import LoincMapError, parse_map
 from node.workbooks import COLUMNS_MAX
 

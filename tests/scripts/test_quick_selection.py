@@ -148,7 +148,10 @@ def test_an_unknown_commit_is_refused_by_its_name(root: Path) -> None:
 def test_in_this_repository_a_command_reaches_its_tests_and_not_those_of_storage() -> None:
     tree = Tree(ROOT)
 
-    of_a_command, of_a_page = tree.tests_reached("cli/consent.py"), tree.tests_reached("node/web/pages/app.js")
+    of_a_command, of_a_page = (
+        tree.tests_reached("cli/commands/consent/consent.py"),
+        tree.tests_reached("node/web/pages/app.js"),
+    )
 
     assert {Path(file).parent.name for file in of_a_command} & {"cli", "storage", "consensus"} == {"cli"}
     assert "tests/cluster/test_pages_in_a_browser.py" in of_a_page - of_a_command

@@ -12,7 +12,7 @@ from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.versions import FOUNDING
-from cli.founding import draft_genesis, sign_draft
+from cli.founding.draft import draft_genesis, sign_draft
 from cli.home import Card, NewHome, create_home
 from node.config import Home, multiaddr
 from testnet.cluster import Cluster, NodePlace

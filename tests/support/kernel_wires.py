@@ -12,7 +12,7 @@ from pathlib import Path
 
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import Parameters
-from cli.founding import draft_genesis, sign_draft
+from cli.founding.draft import draft_genesis, sign_draft
 from cli.home import NewHome, create_home
 from node.config import Home, multiaddr
 from testnet.cluster import Cluster, NodePlace

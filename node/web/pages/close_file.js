@@ -1,4 +1,4 @@
-// One step that closes a file, stops the copying into it, and asks for its erasure. `cli/close_file.py` does the same.
+// One step that closes a file, stops the copying into it, and asks for its erasure. `cli/commands/patient/close.py` does the same.
 import { LETTERS, parseDid, rawId } from '../js/bytes.js';
 import { commit, proven, provision, required, submit } from '../js/ledger.js';
 import { sendRequest } from '../js/messages.js';

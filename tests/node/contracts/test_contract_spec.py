@@ -9,7 +9,7 @@ from caretrace.protocol.block import Event, Outcome
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.refusals import BEFORE_THE_LEDGER, ON_THE_LEDGER, REFUSALS
 from caretrace.protocol.transaction import METHODS
-from cli.receipt import STATE_KEYS
+from cli.commands.receipt import STATE_KEYS
 from node.contracts.registry import RULES
 from node.contracts.rule import rule
 from tests.support.contract_tables import PAGES, with_tables

@@ -2,7 +2,7 @@
 
 import json
 
-from cli.record_import import Resource
+from cli.commands.record.record_import import Resource
 from node.fhir.classification import Classification
 from node.fhir.facts import referred_first
 

@@ -151,7 +151,7 @@ async def test_an_import_and_a_transaction_give_the_same_records(
     play: Play, gateway: Hospital, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     chance = random.Random(seed)
-    for module in ("cli.record_import", "node.gateway.record"):
+    for module in ("cli.commands.record.record_import", "node.gateway.record"):
         monkeypatch.setattr(f"{module}.REGISTERED_MAX", (3, 50)[seed % 2])
     resources, has_urls = exported(chance), chance.random() < 0.5
     labels = {"meta": {"security": [{"code": "SDV"}]}} if seed % 3 == 0 else {}

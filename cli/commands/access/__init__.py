@@ -1,0 +1,1 @@
+"""``caretrace access``. Begin in ``access.py``."""

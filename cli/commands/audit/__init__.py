@@ -1,0 +1,1 @@
+"""``caretrace audit``. Begin in ``audit.py``."""

@@ -1,0 +1,664 @@
+"""``caretrace audit``: who saw what, when, why and under which consent, and the proof that no line is missing.
+
+``trail_forms`` writes a trail as a table, CSV or FHIR. ``caretrace.client.trail`` fetches and verifies it.
+"""
+
+import json
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any, get_args
+from urllib.parse import quote
+
+import click
+import msgspec
+
+from caretrace.client import trail_lines
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import Json
+from caretrace.client.lookup import find_did, find_id
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339, show_time
+from caretrace.client.trail import Query, TrailPage, VerifiedTrail, between, prove_trail, trail_pages, whole_trail
+from caretrace.protocol.block import Event
+from caretrace.protocol.codes import CATEGORIES, PURPOSES
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.study import EXPORT_ACTION, name_export
+from caretrace.protocol.transaction import METHODS
+from cli.command import Answer, Noun
+from cli.layout import short, table, to_the_second
+from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zone_title
+from cli.lookup import actor
+from cli.options import any_case, concerned, reading
+from cli.own_log import AccessHistory, answer_list, show_list, show_repeats
+from cli.times import SINCE, UP_TO
+from cli.trail_forms import (
+    NAMED,
+    OF_FINDINGS,
+    OF_PATIENT,
+    OF_PRACTITIONER,
+    as_csv,
+    as_spreadsheet,
+    form,
+    period,
+    settle,
+    trail_answer,
+)
+from node.fhir.trail import bundle
+
+# --- caretrace audit --------------------------------------------------------------------------------------------------
+
+
+_NOUNS = {
+    "identity": "people",
+    "recovery": "people",
+    "record": "records",
+    "consent": "consents",
+    "research": "consents",
+    "access": "reads",
+}
+_ALWAYS_SHOWN = {METHODS[name].action for name in ("access.emergency", "access.review")}
+
+
+def _kinds() -> dict[str, set[str]]:
+    """Return the actions of each kind, by the first word of the calls and events that they are declared with."""
+    declared = [(each.name, each.action) for each in METHODS.values()]
+    declared += [(event.__struct_config__.tag, event.action) for event in get_args(Event) if event.action]
+    kinds: dict[str, set[str]] = {kind: set() for kind in _NOUNS.values()}
+    for name, action in declared:
+        if (kind := _NOUNS.get(str(name).partition(".")[0])) and action not in _ALWAYS_SHOWN:
+            kinds[kind].add(action)
+    return kinds
+
+
+_SUCCESSIONS = {
+    "done": "{successor} took over from {member} at {time}, and keeps its records. Nobody new may read them.",
+    "proposed": "The members vote until {time} on whether {successor} takes over from {member}.",
+}
+_EXCLUSION_STAYS = " The exclusion of {successor} stays, and after a takeover also applies to the staff from {member}."
+_KINDS = _kinds()
+
+
+class _Kinds(click.ParamType[frozenset[str]]):
+    name = "KINDS"
+
+    def convert(
+        self, value: str | frozenset[str], param: click.Parameter | None, ctx: click.Context | None
+    ) -> frozenset[str]:
+        if isinstance(value, frozenset):
+            return value
+        kinds = value.split(",")
+        if unknown := set(kinds) - set(_KINDS):
+            self.fail(f"{', '.join(sorted(unknown))}: not among {', '.join(_KINDS)}", param, ctx)
+        return frozenset().union(*(_KINDS[kind] for kind in kinds))
+
+
+_without = click.option("--without", type=_Kinds(), default=frozenset(), help=f"Leave out some of {', '.join(_KINDS)}.")
+
+
+@click.group(
+    cls=Noun,
+    elsewhere={
+        "import": "cli.commands.audit.log_import:import_log",
+        "source": "cli.commands.audit.source:propose_source",
+        "verify-log": "cli.commands.audit.verify_log:verify_log",
+    },
+)
+def audit() -> None:
+    """Audit trails of accesses and changes; each line has a receipt."""
+
+
+@audit.command(
+    "patient",
+    example="caretrace audit patient pia --node north\ncaretrace audit patient pia --prove --node south\n"
+    "caretrace audit patient pia --looks --unfold --node north\ncaretrace audit patient pia --format csv",
+)
+@click.argument("who", metavar="PATIENT")
+@period
+@form
+@_without
+@click.option("--looks", is_flag=True, help="Show only who looked: through CareTrace, and in hospitals' own systems.")
+@click.option("--unfold", is_flag=True, help="Show each access of who looked, also those of programs and ward lists.")
+@click.option("--repeats", is_flag=True, help="Show instead how often permits were used again, from this member's log.")
+@click.option("--prove", is_flag=True, help="Verify each line, and prove that none is missing. Includes linked DIDs.")
+@reading
+@concerned
+def patient(session: Session, who: str, form: str, without: frozenset[str], **flags: Any) -> Answer:
+    """Show what happened to a patient, oldest first, and then who looked, newest first.
+
+    The second list has one row for each person and day. It covers linked DIDs, and the logs of the hospitals that have
+    records of the patient. Other hospitals answer only if the wallet has the key of the patient, or of who asks.
+
+    Without --prove, you rely on the node. With it, the exit code is 6 if a line differs from the ledger or from its
+    seal, or if it cannot be proved that no line of the trail is missing. That proof needs protocol version 3, and
+    covers the time since then.
+    """
+    if flags["repeats"] and (flags["prove"] or flags["looks"]):
+        other = "--prove" if flags["prove"] else "--looks"
+        raise usage_error(f"{other} cannot be combined with --repeats", "run the command once with each")
+    if flags["looks"] and (form == "fhir" or without):
+        raise usage_error("--looks has no FHIR form, and no --without", "--format table, json, csv or excel")
+    query, did = between(flags.pop("from_s"), flags.pop("until_s")), find_did(session, who)
+    if flags["repeats"]:
+        return show_repeats(session, did, query, form)
+    looks = AccessHistory(session, did, may_prompt=flags["looks"])
+    if flags["looks"] and not flags["prove"]:
+        return answer_list(session, looks.fetch(query), form, is_unfolded=flags["unfold"])
+    if flags["prove"]:
+        shown = _proved_trail(session, did, query, form, without)
+    else:
+        shown = _trail_answer(session, f"/v1/audit/patients/{quote(did)}", query, form, without, OF_PATIENT)
+    if form in ("table", "json") and session.status.protocol.version >= 3:
+        shown = _with_successions(session, shown, did)
+    if not flags["looks"] and (form not in ("table", "json") or _KINDS["reads"] <= without):
+        return shown
+    return _with_looks(session, shown, looks, query, form, flags)
+
+
+def _with_successions(session: Session, shown: Answer, did: str) -> Answer:
+    """Add who has taken over from the patient's hospitals, or wants to. One vote cannot write into every trail."""
+    try:
+        found = session.node.get(f"/v1/people/{quote(did)}", Json).get("successions") or []
+    except CareTraceError as error:
+        if error.code != "identity.unknown":
+            raise
+        return shown
+    lines = [
+        _SUCCESSIONS[each["status"]].format_map(each) + (_EXCLUSION_STAYS.format_map(each) if each["excluded"] else "")
+        for each in found
+    ]
+    text = "\n\n".join(filter(None, ("\n".join(lines), shown.text)))
+    return replace(shown, fields=shown.fields | {"successions": found}, text=text)
+
+
+def _with_looks(
+    session: Session, shown: Answer, looks: AccessHistory, query: Query, form: str, flags: dict[str, bool]
+) -> Answer:
+    """Add the one list to the answer about a trail. With ``--looks`` it replaces the trail's lines."""
+    try:
+        found = looks.fetch(query, shown.fields["entries"], with_linked=not flags["prove"])
+    except CareTraceError as error:
+        # An earlier release lacks the route.
+        if flags["looks"] or error.code != "http.no_such_path":
+            raise
+        return replace(shown, note=f"{shown.note}\nThis node has no list of who looked: {error}".strip())
+    if flags["prove"]:
+        looks.check(found, query)
+    if not flags["looks"]:
+        text = f"{shown.text}\n\n{show_list(session, found, is_unfolded=flags['unfold'])}"
+        return replace(shown, fields=shown.fields | found.fields, text=text)
+    listed = answer_list(session, found, form, is_unfolded=flags["unfold"])
+    proved = shown.text.rpartition("\n\n")[2] if form == "table" else shown.note
+    fields = {name: value for name, value in shown.fields.items() if name != "entries"} | listed.fields
+    return replace(listed, fields=fields, note=f"{listed.note}\n{proved}".strip(), exit_code=shown.exit_code)
+
+
+@audit.command("record", example="caretrace audit record r-mfrgg --from 2026-11-01 --node north")
+@click.argument("record_id", metavar="RECORD")
+@period
+@form
+@_without
+@reading
+@concerned
+def record(session: Session, record_id: str, form: str, without: frozenset[str], **bounds: int | None) -> Answer:
+    """Show what happened to one record, oldest first."""
+    path = f"/v1/audit/records/{quote(find_id(session, IdKind.RECORD, record_id))}"
+    return _trail_answer(session, path, between(**bounds), form, without, OF_PATIENT)
+
+
+@audit.command(
+    "practitioner",
+    example="caretrace audit practitioner ben --from 7d --node south\n"
+    "caretrace audit practitioner ben --format csv --node south",
+)
+@click.argument("who", metavar="WHO")
+@period
+@form
+@_without
+@reading
+@concerned
+def practitioner(session: Session, who: str, form: str, without: frozenset[str], **bounds: int | None) -> Answer:
+    """Show what a practitioner requested, read and was refused, oldest first."""
+    path = f"/v1/audit/practitioners/{quote(find_did(session, who))}"
+    return _trail_answer(session, path, between(**bounds), form, without, OF_PRACTITIONER)
+
+
+def _trail_answer(
+    session: Session, path: str, query: Query, form: str, without: frozenset[str], columns: tuple[str, ...]
+) -> Answer:
+    found = whole_trail(session, path, **query)
+    found.entries = [line for line in found.entries if line.get("action") not in without]
+    fields = msgspec.structs.asdict(found)
+    del fields["next"]
+    if not found.withheld:
+        del fields["withheld"]
+    note = "Some records may be hidden from you. Their lines, and some others, are left out."
+    answer = trail_answer(session, fields, form, columns)
+    return replace(answer, note=note) if found.withheld else answer
+
+
+# --- What to look into ------------------------------------------------------------------------------------------------
+
+
+@audit.command(
+    "member",
+    example="caretrace audit member --from 1d --node north\ncaretrace audit member south --format csv --node south",
+)
+@click.argument("name", metavar="[MEMBER]", type=any_case, required=False)
+@period
+@form
+@reading
+@concerned
+def audit_member(session: Session, name: str | None, form: str, **bounds: int | None) -> Answer:
+    """Show a member's privacy officer what needs attention.
+
+    First all open emergencies: those that this member has to review (review-due), and those of its own people and
+    patients that others review (emergency-open). Then, for the period: permits that were not served (not-served),
+    refusals (refused), records that its people read elsewhere (read-elsewhere), records of its patients or in its
+    custody that others read (read-here), and its own records that its people read (read-own). A copy at a member
+    counts as read. The command also counts the emergencies that each of its people opened, and those about its
+    patients.
+    """
+    query, member = between(**bounds), name or session.status.member
+    entries = list(_open_emergencies(session, member))
+    found = whole_trail(session, "/v1/audit/network", member=member, **query)
+    names = {member, *session.node.get(f"/v1/members/{quote(member, safe='')}", Json).get("predecessors", ())}
+    for finding in ("not-served", "refused", "read-elsewhere", "read-here", "read-own"):
+        entries += [
+            {"finding": finding, **line} for line in found.entries if _of_member(line, names, found.time) == finding
+        ]
+    counts = Counter(str(line["finding"]) for line in entries)
+    fields = {
+        "member": member,
+        "height": found.height,
+        "time": found.time,
+        "counts": counts,
+        "emergencies_opened": _by_person(filter(_is_opening, found.entries)),
+        "entries": entries,
+    }
+    return _findings_answer(session, fields, form, "nothing needs attention")
+
+
+def _open_emergencies(session: Session, member: str) -> Iterator[Json]:
+    """Yield the open emergencies that a member was informed of, first those that it must review itself."""
+    cases = session.node.entries("/v1/cases", "cases", member=member, open="true")
+    for case in sorted(cases, key=lambda case: (member not in case["reviewers"], case["review_by"])):
+        finding = "review-due" if member in case["reviewers"] else "emergency-open"
+        kept = ("time", "height", "transaction", "member", "patient", "case", "reason", "review_by", "overdue")
+        line = {name: case[name] for name in kept} | {name: case.get(name) for name in NAMED}
+        yield {"finding": finding, "actor": case["practitioner"], "action": "emergency", "outcome": "ok", **line}
+
+
+def _is_opening(line: Json) -> bool:
+    return (line["action"], line["outcome"]) == ("emergency", "ok")
+
+
+def _by_person(openings: Iterable[Json]) -> list[Json]:
+    """Count emergencies by the person who opened them, the highest number first."""
+    found: dict[str, Json] = {}
+    for line in openings:
+        who = {name: line.get(name) for name in ("actor", "actor_name", "actor_role", "member", "hospital")}
+        found.setdefault(line["actor"], who | {"count": 0})["count"] += 1
+    return sorted(found.values(), key=lambda each: -each["count"])
+
+
+def _of_member(line: Json, names: set[str], now: str) -> str | None:
+    if line["outcome"] != "ok":
+        return "refused"
+    if line["action"] not in ("read", "hold-record"):
+        return None
+    if line["action"] == "read" and not line["served"]:
+        return "not-served" if line["until"] < now else None
+    if line["member"] not in names:
+        return "read-here"
+    if line["custodian"] not in names:
+        return "read-elsewhere"
+    # Patients who read their own records are none of the hospital's people.
+    return "read-own" if line["action"] == "read" and line["actor"] != line["patient"] else None
+
+
+@audit.command(
+    "network",
+    example="caretrace audit network --from 2026-11-01 --until 2026-11-30 --node west\n"
+    "caretrace audit network --from 30d --all --format csv --node west",
+)
+@period
+@click.option("--all", "is_whole", is_flag=True, help="Also list the lines without a problem.")
+@form
+@reading
+def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int | None) -> Answer:
+    """Show an auditor all activity in the network in a period, and what looks wrong.
+
+    That is: permits that were not served (not-served), records that were served but not confirmed (not-received),
+    emergencies that were reviewed late or not at all (overdue) or found unjustified, and members whose nodes signed
+    contradicting votes (equivocation). The command also counts the emergencies that each person opened.
+    """
+    query, counts = between(**bounds), Counter[tuple[str, str]]()
+    entries: list[Json] = []
+    openings: list[Json] = []
+    fields: Json = {}
+    for page in trail_pages(session, "/v1/audit/network", **query):
+        fields = {"height": page.height, "time": page.time}
+        for line in page.entries:
+            counts[line["action"], line["code"]] += 1
+            if _is_opening(line):
+                openings.append(line)
+            finding = _irregularity(line, page.time)
+            if finding or is_whole:
+                entries.append({"finding": finding, **line})
+    kinds = [{"action": action, "code": code, "count": count} for (action, code), count in sorted(counts.items())]
+    findings = Counter(str(line["finding"]) for line in entries if line["finding"])
+    fields |= {
+        "kinds": kinds,
+        "counts": findings,
+        "emergencies_opened": _by_person(openings),
+        "entries": entries,
+    }
+    return _findings_answer(session, fields, form, "no irregularities" if counts else "no activity in this period")
+
+
+def _irregularity(line: Json, now: str) -> str | None:
+    """Return what is wrong with a line, judged at the ledger's time ``now``."""
+    if line["outcome"] != "ok":
+        return None
+    if line["action"] == "read" and line["until"] < now:
+        return "not-served" if not line["served"] else None if line["received"] else "not-received"
+    if line["action"] == "emergency" and line["review_by"] < (line["reviewed"] or now):
+        return "overdue"
+    if line.get("verdict") == "unjustified":
+        return "unjustified"
+    return "equivocation" if line.get("equivocator") else None
+
+
+def _findings_answer(session: Session, fields: Json, form: str, empty: str) -> Answer:
+    """Answer with the findings, and for people with the counts above them."""
+    told = trail_answer(session, fields, form, OF_FINDINGS, empty=empty)
+    if form != "table":
+        return told
+    tables = [told.text]
+    if people := fields["emergencies_opened"]:
+        rows = [
+            [
+                actor(session.wallet, each["actor"], each["actor_name"], each["actor_role"]),
+                each["hospital"] or each["member"],
+                each["count"],
+            ]
+            for each in people
+        ]
+        tables.insert(0, table(["EMERGENCIES OPENED BY", "MEMBER", "TIMES"], rows, ""))
+    if fields["counts"]:
+        tables.insert(0, table(["FOUND", "TIMES"], list(fields["counts"].items()), ""))
+    if kinds := fields.get("kinds"):
+        rows = [[kind["action"], kind["code"], kind["count"]] for kind in kinds]
+        tables.insert(0, table(["DONE", "OUTCOME", "TIMES"], rows, ""))
+    return replace(told, text="\n\n".join(tables))
+
+
+# --- The accounting of disclosures ------------------------------------------------------------------------------------
+# 45 CFR 164.528 requires this list.
+
+
+_DISCLOSED_YEARS = 6
+_DISCLOSURE_FIELDS = ("date", "recipient", "address", "what", "purpose", "count", "last", "transaction")
+"""The fields that the rule requires, (b)(2) and (b)(3), and the transaction whose receipt proves them."""
+_CARE = frozenset(
+    {
+        *("TREAT", "COC", "ETREAT", "BTG", "ERTREAT", "POPHLTH"),
+        *("HPAYMT", "CLMATTCH", "COVAUTH", "COVERAGE", "ELIGDTRM", "ELIGVER", "ENROLLM", "REMITADV"),
+        *("HOPERAT", "CAREMGT", "FRAUD", "HACCRED", "HCOMPL", "HDM", "HOUTCOMS", "HQUALIMP", "HSYSADMIN", "METAMGT"),
+        *("MEMADMIN", "PATADMIN", "PATSFTY", "PERFMSR", "RECORDMGT", "SYSDEV", "HTEST", "TRAIN"),
+    }
+)
+"""The purposes "treatment, payment and health care operations" of 164.501.
+
+HL7's HOPERAT also includes other operations.
+"""
+_EXEMPTIONS = {
+    "same-member": "164.501: a use within the hospital that holds it, not a disclosure",
+    "individual": "164.528(a)(1)(ii): to the patients themselves, or who acts for them",
+    "care": "164.528(a)(1)(i): for treatment, payment or health care operations",
+    "directory": "164.528(a)(1)(v): for the facility's directory",
+    "authorised": "164.528(a)(1)(iv): by the patient's authorisation",
+}
+
+
+@audit.command(
+    "disclosures",
+    example="caretrace audit disclosures pia --node north\n"
+    "caretrace audit disclosures pia --fold --format csv --node north > disclosures.csv",
+)
+@click.argument("who", metavar="PATIENT")
+@click.option("--from", "from_s", type=SINCE, help="From this block time on.  [six years ago]")
+@click.option("--until", "until_s", type=UP_TO, help="Up to this block time; a day includes its end.")
+@click.option("--by", metavar="MEMBER", type=any_case, help="Only disclosures by this member.")
+@click.option("--fold", "is_folded", is_flag=True, help="Combine disclosures to one recipient for one purpose.")
+@click.option("--all", "is_whole", is_flag=True, help="Also list exempt disclosures, with the reason.")
+@click.option(
+    "--authorised", "is_authorised", is_flag=True, help="Leave out disclosures with a consent that meets 164.508(c)."
+)
+@form
+@reading
+@concerned
+def disclosures(
+    session: Session,
+    who: str,
+    from_s: int | None,
+    until_s: int | None,
+    by: str | None,
+    form: str,
+    *,
+    is_folded: bool,
+    is_whole: bool,
+    is_authorised: bool,
+) -> Answer:
+    """List the disclosures of a patient's records (45 CFR 164.528).
+
+    Each line has the date, the recipient, the records and the purpose. Exempt disclosures (for treatment, payment and
+    operations, to the patient, or within the hospital) are counted by reason, and listed with --all. Unjustified
+    emergencies and copies at other hospitals are always listed.
+    """
+    if by is not None:
+        _address(session, by)  # For an unknown member the list would be empty, as if it had disclosed nothing.
+    did, from_s = find_did(session, who), _six_years_ago() if from_s is None else from_s
+    period, found = between(from_s, until_s), _trail_since(session, did, from_s)
+    since, until = str(period["from"]), str(period["to"] or found.time)
+    unjustified = {line["case"] for line in found.entries if line.get("verdict") == "unjustified"}
+    served = {
+        (line["served_transaction"], line["record"]): line
+        for line in (_handed_over(name_export(each, did)) for each in found.entries)
+        if line["action"] == "read"
+        and line["served"]
+        and since <= line["served_time"] <= until
+        and (by is None or line["custodian"] in (None, by))
+    }
+    why = {read: _exemption(line, unjustified, is_authorised=is_authorised) for read, line in served.items()}
+    addresses = {member: _address(session, member) for member in {str(line["member"]) for line in served.values()}}
+    listed = [
+        _disclosure(session, line, addresses) | ({"excluded": why[read]} if is_whole else {})
+        for read, line in served.items()
+        if is_whole or not why[read]
+    ]
+    if is_folded:
+        listed = list(_folded_disclosures(listed))
+    excluded = [
+        {"why": each, "rule": _EXEMPTIONS[each], "count": n} for each, n in Counter(why.values()).items() if each
+    ]
+    fields = {"patient": did, "from": since, "until": until, "disclosures": listed, "excluded": excluded}
+    settle(form)
+    note = "" if is_whole else "\n".join(f"{each['count']} left out, {each['rule']}" for each in excluded)
+    if form == "fhir":
+        lines = [served[each["transaction"], each["record"]] for each in listed]
+        return Answer(fields, json.dumps(bundle(lines, session.genesis, session.members(), are_disclosures=True)), note)
+    rows = with_local_times(listed, zone := hospital_zone(session))
+    if form == "excel":
+        return Answer(fields, note=note, data=as_spreadsheet(rows, _DISCLOSURE_FIELDS))
+    return Answer(
+        fields,
+        as_csv(rows, _DISCLOSURE_FIELDS) if form == "csv" else _disclosures_table(listed, zone, is_whole=is_whole),
+        note,
+    )
+
+
+def _six_years_ago() -> int:
+    now = datetime.now(UTC)
+    # The last of February has no counterpart in most years.
+    return int(now.replace(year=now.year - _DISCLOSED_YEARS, day=min(now.day, 28)).timestamp())
+
+
+def _trail_since(session: Session, did: str, from_s: int) -> TrailPage:
+    """Return a patient's trail since the start of a period. It has no end, because a review may come late."""
+    path = f"/v1/audit/patients/{quote(did)}"
+    try:
+        # What is served in the period may have been permitted before it.
+        return whole_trail(session, path, **between(max(0, from_s - session.genesis.parameters.permit_s), None))
+    except CareTraceError as error:
+        if error.code != "history.incomplete":
+            raise
+    return whole_trail(session, path, **between(from_s, None))  # The node has removed the blocks before it.
+
+
+def _handed_over(line: Json) -> Json:
+    """Show a copy at another member like a reading, for treatment as the consent says.
+
+    An export counts too. The ledger does not say which custodians gave something, so it is listed for each.
+    """
+    if line["action"] not in ("hold-record", EXPORT_ACTION) or line["outcome"] != "ok":
+        return line
+    served = {"served": True, "served_time": line["time"], "served_transaction": line["transaction"]}
+    kind = {"is_export": True} if line["action"] == EXPORT_ACTION else {"purpose": "TREAT", "is_copy": True}
+    return line | served | {"action": "read"} | kind
+
+
+def _exemption(line: Json, unjustified: set[str], *, is_authorised: bool) -> str | None:
+    """Return the rule that exempts a reading, if there is one."""
+    if line["actor"] == line["patient"] or "for" in line:
+        return "individual"
+    if line["member"] == line["custodian"]:
+        return "same-member"
+    if line.get("case") in unjustified:
+        return None
+    if line.get("is_copy"):
+        # A copy for possible later treatments has served none yet, so it is listed to be safe.
+        return "authorised" if is_authorised else None
+    if line["purpose"] in _CARE:
+        return "care"
+    if line["purpose"] == "HDIRECT":
+        return "directory"
+    return "authorised" if is_authorised and line["consent"] else None
+
+
+def _disclosure(session: Session, line: Json, addresses: Mapping[str, str]) -> Json:
+    category = CATEGORIES.get(str(line["category"]))
+    what = category.display if category else line["category"]
+    if line.get("is_export"):
+        what = f"records without name or numbers for the study {short(line['study'])}, if its criteria were met"
+    who = actor(session.wallet, line["actor"], line.get("actor_name"), line.get("actor_role"))
+    return {
+        "date": line["served_time"],
+        "recipient": ", ".join(dict.fromkeys([who, line.get("hospital") or line["member"]])),
+        "address": addresses[line["member"]],
+        "what": f"{what}, a copy to keep" if line.get("is_copy") else what,
+        "purpose": PURPOSES.get(line["purpose"], line["purpose"]),
+        "count": 1,
+        "last": line["served_time"],
+        "transaction": line["served_transaction"],
+        "requester": line["actor"],
+        "member": line["member"],
+        "custodian": line["custodian"],
+        "record": line["record"],
+        "purpose_code": line["purpose"],
+    }
+
+
+def _address(session: Session, member: str) -> str:
+    """Return a member's address: that of its node, because the ledger has no postal address."""
+    known: list[Any] = session.node.get(f"/v1/members/{quote(member)}", Json).get("addresses") or []
+    return " ".join(map(str, known))
+
+
+def _folded_disclosures(listed: list[Json]) -> Iterator[Json]:
+    """Combine the disclosures to one recipient for one purpose: the first, their number, and the date of the last one.
+
+    The rule permits this in (b)(3).
+    """
+    groups: dict[tuple[object, ...], list[Json]] = {}
+    for each in listed:
+        same = tuple(each[name] for name in ("requester", "member", "custodian", "purpose_code"))
+        groups.setdefault(same, []).append(each)
+    for first, *rest in groups.values():
+        whole = [first, *rest]
+        what = ", ".join(dict.fromkeys(str(each["what"]) for each in whole))
+        yield first | {"what": what, "count": len(whole), "last": whole[-1]["date"]}
+
+
+def _disclosures_table(listed: list[Json], zone: Zone, *, is_whole: bool) -> str:
+    columns = [f"DATE ({zone_title(zone)})", "RECIPIENT", "NODE ADDRESS", "WHAT", "PURPOSE", "TIMES", "LAST", "TX"]
+    rows = [
+        [
+            *(time_cell(each["date"], zone)[:10], each["recipient"], each["address"], each["what"], each["purpose"]),
+            *(each["count"], time_cell(each["last"], zone)[:10], short(each["transaction"])),
+            *([_EXEMPTIONS.get(each["excluded"], "listed")] if is_whole else []),
+        ]
+        for each in listed
+    ]
+    return table([*columns, *(["WHY LEFT OUT"] if is_whole else [])], rows, "no disclosures that the rule requires")
+
+
+# --- Showing a proved trail -------------------------------------------------------------------------------------------
+
+
+_SINGLY = "Each {}line has a valid receipt, but lines may be missing."
+
+
+def _proved_trail(session: Session, did: str, query: Query, form: str, without: frozenset[str]) -> Answer:
+    """Verify the trail of a DID and of the DIDs that are linked to it.
+
+    The exit code is 0 only if the node has proved all that a node of this network can prove, from version 3 on.
+    """
+    trail = prove_trail(session, did, query)
+    trails, gaps, lines, is_proved = trail.parts, trail.gaps, trail.entries, trail.is_proved
+    fields: Json = {
+        "entries": [line for line in lines if line["action"] not in without],
+        "height": trail.height,
+        "time": show_time(trail.until),
+        "complete": trail.is_complete,
+        "complete_since": trail.complete_since and show_time(trail.complete_since),
+        "patients": trail.patients,
+        "not_proved": gaps,
+        "unchecked": trail.unchecked,
+    }
+    said = [_statement(session.wallet.shown(each), part) for each, part in trails.items()] + gaps
+    said += trail_lines.newer_in(lines)
+    if gaps:
+        said.append("So lines of this person may be missing.")
+    if fields["unchecked"]:
+        said.append(
+            f"Not checked, because the signed outcomes do not always have them: {', '.join(fields['unchecked'])}."
+        )
+    columns = OF_PATIENT if len(trails) == 1 else (*OF_PATIENT[:1], "PATIENT", *OF_PATIENT[1:])
+    shown = replace(trail_answer(session, fields, form, columns), exit_code=Exit.OK if is_proved else Exit.UNVERIFIED)
+    words = "\n".join(said)
+    return replace(shown, text=f"{shown.text}\n\n{words}") if form == "table" else replace(shown, note=words)
+
+
+def _statement(who: str, trail: VerifiedTrail) -> str:
+    if trail.proof is None:
+        cannot = f"It cannot be proved that the trail of {who} is complete: that needs protocol version 3."
+        return f"{cannot}\n{_SINGLY.format('')}"
+    until = f"until {_moment(trail.time_ms)}"
+    if trail.is_complete:
+        return f"Proved: the trail of {who} is complete {until}."
+    if trail.is_cut:
+        earlier = "\nThis node lacks the blocks of earlier lines. Ask the node of another member."
+    else:
+        earlier = "" if trail.proof.skipped else f"\n{_SINGLY.format('earlier ')}"
+    if trail.since_ms is not None:
+        return f"Proved: the trail of {who} is complete since {_moment(trail.since_ms)}, {until}.{earlier}"
+    if trail.is_cut:
+        return f"Nothing was proved about the trail of {who}.{earlier}"
+    return f"Proved: the trail of {who} has no line since protocol version 3 began, {until}.{earlier}"
+
+
+def _moment(time_ms: int) -> str:
+    return f"{to_the_second(rfc3339(time_ms))} UTC"

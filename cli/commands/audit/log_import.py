@@ -1,0 +1,204 @@
+"""``caretrace audit import``: brings the logs of the hospital's own systems into its own log."""
+
+import os
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from hashlib import sha256
+from itertools import accumulate
+from pathlib import Path
+from typing import TypeVar
+
+import click
+import msgspec
+
+from caretrace.answers.access_log import KnownOwners
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339
+from cli.command import Answer, Verb
+from cli.import_files import Part, digest_of, files_in, forms_note, read_parts, unreadable
+from cli.layout import facts, table
+from cli.local_time import time_cell, zone_title
+from cli.options import reading
+from cli.progress import Progress
+from cli.session import home_of_node
+from node.access_log.days import zone_name, zone_of
+from node.access_log.formats import NOT_UTF8, Delivery
+from node.access_log.intake import (
+    LINES,
+    OWNERS,
+    UNPLACED,
+    Batch,
+    FormError,
+    Intake,
+    OwnersQuestion,
+    Report,
+    add_report,
+    clean,
+    unplaced_text,
+)
+from node.access_log.lines import Access, ImportedFile
+from node.config import Config, LogSource, load_config
+
+# --- Logs of accesses -------------------------------------------------------------------------------------------------
+
+
+T = TypeVar("T")
+_DEFAULT_SOURCE = "ehr"
+_SHOWN_LINES = 10
+
+
+class _StoredLines(msgspec.Struct):
+    new: list[bool]
+    shortened: tuple[str, ...] = ()
+
+
+@dataclass(kw_only=True)
+class _LineSender:
+    """Sends accesses to the node, and notes its answers. A dry run continues if the node fails, and has ``failure``."""
+
+    session: Session
+    source: str
+    dry_run: bool
+    first: list[Access] = field(default_factory=list)
+    shortened: set[str] = field(default_factory=set)
+    known: int = 0
+    failure: str = ""
+
+    def send(self, accesses: Sequence[Access], file: ImportedFile) -> list[bool]:
+        self.first += accesses[: _SHOWN_LINES - len(self.first)]
+        stored = self._post(LINES, Batch(list(accesses), self.dry_run, file), _StoredLines([True] * len(accesses)))
+        self.known += stored.new.count(False)
+        self.shortened.update(stored.shortened)
+        return [self.dry_run or is_new for is_new in stored.new]
+
+    def owners(self, names: Sequence[str]) -> dict[str, str]:
+        return self._post(OWNERS, OwnersQuestion(self.source, list(names)), KnownOwners(owners={})).owners
+
+    def _post(self, path: str, body: object, without_node: T) -> T:
+        try:
+            return without_node if self.failure else self.session.node.post(path, body, type(without_node))
+        except CareTraceError as error:
+            if not self.dry_run:
+                raise
+            self.failure = f"The lines were not compared with the log: {error}"
+            return without_node
+
+
+@click.command(
+    "import",
+    cls=Verb,
+    example="caretrace audit import events.ndjson --node north\n"
+    "caretrace audit import access-log.csv --source ehr --dry-run --node north",
+)
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option("--source", metavar="NAME", help="The system that wrote it, as named in config.toml.  [the only one]")
+@click.option("--dry-run", is_flag=True, help="Show the first lines and how many are new, but store nothing.")
+@reading
+def import_log(session: Session, file: Path, source: str | None, dry_run: bool) -> Answer:
+    """Add the accesses in a log of the hospital's own record system to the access log.
+
+    The file may have FHIR AuditEvents (JSON, NDJSON or XML), ATNA messages, or a table (CSV or xlsx), and may be packed
+    with gzip. FILE may be a folder of such files. A table needs its columns in [log_sources] of config.toml, which
+    caretrace audit source proposes. Lines cannot be removed, so try --dry-run first.
+    Importing a file again adds nothing twice. Exit code 1 if an event was refused; all others are stored.
+    """
+    config = load_config(home_of_node(session), os.environ)
+    name, settings = _choose_source(config, source)
+    sender = _LineSender(session=session, source=name, dry_run=dry_run)
+    report, notes, failed = _read_log(files_in(file), settings, sender)
+    guess = NOT_UTF8 in notes
+    fields = {"source": name, "dry_run": dry_run, **msgspec.to_builtins(report), "encoding_guessed": bool(guess)}
+    fields |= {"shortened": len(sender.shortened), "known_lines": None if sender.failure else sender.known}
+    parts = [facts([("source", name), *_counts(report, dry_run=dry_run)])]
+    if dry_run:
+        known = sender.failure or f"The log has {sender.known} of these {report.lines} lines already."
+        parts.append(preview(sender.first, config.log_sources, "the file has no lines"))
+        parts.append(f"{known}\nNothing was stored: this was a dry run.")
+    parts.append(refusal_table(report))
+    notes += [f"{count} of the events have {doubt}" for doubt, count in report.doubts.items()]
+    if unplaced := sum(report.unplaced.values()):
+        notes.append(f"no patient will see {unplaced} of the events: {UNPLACED}. Let the source name the patient.")
+    exit_code = Exit.USAGE if failed else Exit.ERROR if report.refused else Exit.OK
+    note = "\n".join(filter(None, [*dict.fromkeys(notes), forms_note(sender.shortened), *failed]))
+    return Answer(fields | {"unreadable": failed}, "\n\n".join(filter(None, parts)), note, exit_code)
+
+
+def refusal_table(report: Report) -> str:
+    """Write why events were refused; empty if none was."""
+    rows = [[each.count, each.first, each.element, each.value, each.reason] for each in report.refusals]
+    return table(("REFUSED", "FIRST AT", "ELEMENT", "VALUE", "WHY"), rows, "")
+
+
+def _read_log(files: Sequence[Path], settings: LogSource, sender: _LineSender) -> tuple[Report, list[str], list[str]]:
+    """Pass the accesses of some files to the node. Return the report, notes, and why files could not be read.
+
+    Raises:
+        CareTraceError: the only file cannot be read to its end, or the node fails.
+    """
+    report, notes, failed = Report(), list[str](), list[str]()
+    sizes = [each.stat().st_size for each in files]
+    with Progress("read", "KiB") as progress:
+
+        def take(file: Path, digest: bytes, before: int, part: Part) -> None:
+            def counting(accesses: Sequence[Access]) -> Sequence[bool]:
+                progress.tell((before + part.position()) >> 10, sum(sizes) >> 10)
+                return sender.send(accesses, imported)
+
+            # With other settings a file gives other lines, so it is another delivery.
+            key = sha256(msgspec.json.encode([digest, part.sheet, sender.source, settings])).digest()
+            imported = ImportedFile(int.from_bytes(key[:6]) or 1, clean(f"{file.name} {part.sheet}"))
+            intake = Intake(sender.source, counting, lambda: round(time.time() * 1000), sender.owners)
+            delivery = Delivery(part.read, settings)
+            try:
+                intake.take(delivery)
+            finally:
+                add_report(report, intake.report, imported.name if len(files) > 1 else part.sheet)
+                notes.append(delivery.guess)
+
+        for file, before in zip(files, accumulate(sizes, initial=0), strict=False):
+            try:
+                notes.extend(read_parts(file, partial(take, file, digest_of(file), before)))
+            except FormError as error:
+                if len(files) == 1:
+                    hint = "correct it and import it again: the events before this place are not added twice"
+                    hint *= bool(report.taken or report.repeated)
+                    raise unreadable(file, error, hint, msgspec.to_builtins(report)) from None
+                # One stray file must not keep the later ones out of the log.
+                failed.append(f"{file.name} was not read to its end: {error}")
+    return report, notes, failed
+
+
+def _choose_source(config: Config, name: str | None) -> tuple[str, LogSource]:
+    """Return a source of the settings. Under a mistyped name, all lines would be added a second time."""
+    sources = config.log_sources or {_DEFAULT_SOURCE: LogSource()}
+    if name is None and len(sources) == 1:
+        return next(iter(sources.items()))
+    if name is not None and (name in sources or name in config.gateway.programs):
+        return name, sources.get(name, LogSource())
+    problem = "config.toml has several sources" if name is None else f"config.toml has no source {name!r}"
+    raise usage_error(problem, f"give --source {' or '.join(sources)}, or add [log_sources.NAME] to config.toml")
+
+
+def _counts(report: Report, *, dry_run: bool) -> Iterator[tuple[str, str]]:
+    yield "readable" if dry_run else "taken", f"{report.taken} events, which give {report.lines} lines"
+    yield "repeated", f"{report.repeated} ({'within the file' if dry_run else 'the log has them already'})"
+    yield "ignored", f"{report.ignored} (about no patient, such as logins)"
+    if report.unplaced:
+        yield "without patient", unplaced_text(report)
+    yield "refused", str(report.refused)
+
+
+def preview(accesses: Sequence[Access], sources: Mapping[str, LogSource], empty: str) -> str:
+    """Write a table of lines as they would be stored, with the times of the hospital that has these sources."""
+    zone = zone_of(zone_name(sources))
+
+    def cells(access: Access) -> list[str]:
+        line = access.line
+        when = time_cell(rfc3339(line.time_ms), zone)
+        return [when, access.patient, line.who, line.name, access.role, line.act, line.what, line.purpose, line.outcome]
+
+    titles = (f"TIME ({zone_title(zone)})", "PATIENT", "WHO", "NAME", "ROLE", "ACT", "WHAT", "PURPOSE", "OUTCOME")
+    return table(titles, map(cells, accesses), empty)

@@ -1,0 +1,145 @@
+"""``caretrace audit source``: looks at a file of a hospital's system, and proposes the settings that read it."""
+
+import json
+import os
+import time
+from collections.abc import Mapping, Sequence
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Any, cast
+
+import click
+import msgspec
+from msgspec.structs import replace
+
+from caretrace.client.errors import Exit, usage_error
+from caretrace.client.session import Session
+from cli.command import Answer, Verb
+from cli.commands.audit.log_import import preview, refusal_table
+from cli.import_files import files_in, named_columns, read_parts, unreadable
+from cli.options import reading
+from cli.session import home_of_node
+from node.access_log.days import zone_name
+from node.access_log.formats import LOG_TITLES, Delivery, read_fields
+from node.access_log.intake import FormError, HeaderError, Intake, Report
+from node.access_log.lines import Access
+from node.config import LogColumn, LogSource, load_config, parse_config
+
+_EVENTS_TRIED = 2000
+_LINES_SHOWN = 5
+
+
+@click.command(
+    "source",
+    cls=Verb,
+    example="caretrace audit source ehr access-log.xlsx --node north\n"
+    "caretrace audit source ehr access-log.csv --column who=KENNUNG --zone Europe/Berlin --write --node north",
+)
+@click.argument("name")
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option("--column", "columns", multiple=True, metavar="FIELD=TITLE", help="Name a column that is not recognised.")
+@click.option("--system", help="The system of patients' numbers.  [patient_number_system]")
+@click.option("--zone", help="The time zone of local times, such as Europe/Berlin.  [that of your other sources]")
+@click.option("--date-order", type=click.Choice(["dmy", "mdy", "ymd"]), help="How to read 01/02/2026.")
+@click.option("--write", is_flag=True, help="Add the settings to config.toml, unless an event was refused.")
+@reading
+def propose_source(session: Session, name: str, file: Path, columns: Sequence[str], **chosen: Any) -> Answer:
+    """Propose the settings of a new source NAME of the access log, from a FILE that it has written.
+
+    The command recognises usual English and German titles, tries the first 2000 events, and shows some as lines. It
+    stores no line. Exit code 1 if the settings do not read them all.
+    """
+    home, file = home_of_node(session), files_in(file)[0]
+    config = load_config(home, os.environ)
+    if name in config.log_sources:
+        raise usage_error(f"config.toml has the source {name!r} already", "change it there, or choose another name")
+    source = LogSource(
+        system=chosen["system"] or config.patient_number_system,
+        zone=chosen["zone"] or zone_name(config.log_sources),
+        date_order=chosen["date_order"] or "",
+    )
+    before = home.config_file.read_bytes()
+    parse_config(before + _as_toml(name, source).encode(), {})
+    try:
+        source = replace(source, columns=_columns_of(file, source, named_columns(columns, LOG_TITLES)))
+        source, report, accesses, notes = _tried(file, name, source)
+    except FormError as error:
+        raise unreadable(file, error) from None
+    settings, is_written = _as_toml(name, source), chosen["write"] and bool(report.lines) and not report.refused
+    if is_written:
+        with home.config_file.open("ab") as opened:
+            opened.write(settings.encode())
+    lines = preview(
+        accesses[:_LINES_SHOWN], {**config.log_sources, name: source}, "No event of this file gives a line."
+    )
+    if is_written:
+        step = f"Added to {home.config_file}. Restart the node, and run: caretrace audit import FILE --source {name}"
+    elif report.refused or not report.lines:
+        step = "Nothing was written. Give --system, --zone, --date-order or --column as the reasons say."
+    else:
+        step = "Nothing was written. If these lines are right, repeat the command with --write."
+    fields = {"source": name, "settings": settings.strip(), "written": is_written, **msgspec.to_builtins(report)}
+    text = "\n\n".join(filter(None, (settings.strip(), lines, refusal_table(report), step)))
+    return Answer(
+        fields, text, "\n".join(notes), exit_code=Exit.OK if report.lines and not report.refused else Exit.ERROR
+    )
+
+
+def _columns_of(file: Path, source: LogSource, named: Mapping[str, str]) -> dict[LogColumn, str | tuple[str, ...]]:
+    """Return the columns of a table; none if the file has FHIR or ATNA events."""
+    titles = {field: [named[field]] if field in named else each.split(",") for field, each in LOG_TITLES.items()}
+    headers = list[dict[str, str]]()
+    try:
+        _sample(file, "", source)
+    except HeaderError:
+        read_parts(
+            file,
+            lambda part: headers.append(
+                read_fields(Delivery(part.read, source).lines(), titles, ("patient", "who"))[0]
+            ),
+        )
+    if not headers:
+        return {}
+    found: dict[str, Any] = headers[0]
+    if missing := [title for field, title in named.items() if field not in found]:
+        raise FormError(f"the header has no column {missing[0]}")
+    if not (time_columns := tuple(found.pop(each) for each in ("date", "time") if each in found)):
+        raise FormError("no column was recognised for the time", "name it with --column time=TITLE")
+    # A title such as "User name" may be the login or the person's name. Without another login, it is the login.
+    if found.get("name") == found["who"]:
+        del found["name"]
+    return cast("dict[LogColumn, Any]", {"time": time_columns if len(time_columns) > 1 else time_columns[0]} | found)
+
+
+def _tried(file: Path, name: str, source: LogSource) -> tuple[LogSource, Report, list[Access], list[str]]:
+    """Read the first events. If only one order reads all dates, the source gets it: later days may be unclear."""
+    report, accesses, notes = _sample(file, name, source)
+    if not source.date_order:
+        tried = ((each, *_sample(file, name, each)) for each in (replace(source, date_order=o) for o in ("dmy", "mdy")))
+        # A date in the future is refused, and that would make a guess look like a fact.
+        fitting = [each for each in tried if not any("not a date" in one.reason for one in each[1].refusals)]
+        if len(fitting) == 1:
+            return fitting[0]
+    return source, report, accesses, notes
+
+
+def _sample(file: Path, name: str, source: LogSource) -> tuple[Report, list[Access], list[str]]:
+    accesses = list[Access]()
+
+    def keep(some: Sequence[Access]) -> list[bool]:
+        accesses.extend(some)
+        return [True] * len(some)
+
+    intake = Intake(name, keep, lambda: round(time.time() * 1000))
+    notes = read_parts(file, lambda part: intake.take(islice(Delivery(part.read, source), _EVENTS_TRIED)))
+    return intake.report, accesses, notes
+
+
+def _as_toml(name: str, source: LogSource) -> str:
+    """Write a source's table. JSON's texts and lists are TOML's too."""
+    written = partial(json.dumps, ensure_ascii=False)
+    lines = [f"{key} = {written(value)}" for key in ("system", "zone", "date_order") if (value := getattr(source, key))]
+    if columns := ", ".join(f"{field} = {written(title)}" for field, title in source.columns.items()):
+        lines.append(f"columns = {{ {columns} }}")
+    return "\n".join(["", f"[log_sources.{name if name.isalnum() else written(name)}]", *lines, ""])

@@ -1,0 +1,282 @@
+"""``caretrace backup``: prepares for the day on which a node's disk fails."""
+
+import os
+import re
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import UTC, datetime
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.keys.keyfile import KeyFile
+from cli.command import Answer, Noun
+from cli.home import as_owner, as_owner_of_backups, load_genesis
+from cli.layout import facts, table
+from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase, passphrase
+from cli.passphrases import Passphrases
+from cli.progress import Progress
+from cli.session import home_of
+from cli.times import AGO
+from node.backup import mirror
+from node.backup.archive import create_key, load_key, parse_recipient
+from node.backup.backups import CreatedBackup, open_records
+from node.backup.backups import create as create_set
+from node.backup.backups import verify as verify_sets
+from node.backup.sets import BackupError, Backups, write_note
+from node.config import BucketSettings, Config, ConfigError, Home, load_config
+from node.vault.errors import VaultError
+
+if TYPE_CHECKING:
+    from node.vault.bucket import Bucket
+
+# --- Backups and restoration ------------------------------------------------------------------------------------------
+
+
+@click.group(cls=Noun)
+def backup() -> None:
+    """Backups of what only this node has."""
+
+
+@backup.command(
+    "key",
+    example="caretrace backup key north-backup.key\ncaretrace backup key north-backup.key --show",
+)
+@click.argument("file", metavar="FILE", type=FILE)
+@click.option("--show", is_flag=True, help="Only show the public part of the key in FILE.")
+@new_passphrase
+def key(file: Path, show: bool, passphrases: Passphrases, no_passphrase: bool) -> Answer:
+    """Create the key that opens backups, and show its public part.
+
+    Backups are sealed to the public part, so the node needs no secret for them. Keep FILE offline with the
+    organisation's key. The program age can also open backups with it.
+    """
+    if show:
+        known = [str(each.to_public()) for each in load_key(file, lambda: passphrases.of(file.name))]
+        return Answer({"file": str(file), "recipient": known[0]}, known[0])
+    recipient = create_key(file, passphrases.choose("the key of backups", unprotected=no_passphrase))
+    fields = {"file": str(file), "recipient": recipient}
+    return Answer(fields, f"{facts(fields.items())}\n\nTAKE {file} OFFLINE: without it no backup opens.")
+
+
+@backup.command(
+    "create",
+    example="caretrace backup create /backup/north --to age1… --home /var/lib/caretrace\n"
+    "caretrace backup create /backup/north --to age1… --keep 14d --json",
+)
+@click.argument("folder", metavar="FOLDER", type=FOLDER)
+@click.option(
+    "--to",
+    "recipients",
+    metavar="AGE1…",
+    multiple=True,
+    required=True,
+    help="Public part of the key that opens the backup: see backup key.",
+)
+@click.option("--keep", "oldest_s", type=AGO, default="28d", show_default=True, help="Remove older backups.")
+@click.option("--make-room", is_flag=True, help="If the disk is full, remove the oldest backups, but never the newest.")
+@click.option("--thin", is_flag=True, help="Keep only one backup an hour after an hour, and one a day after a day.")
+@click.option("--upload", is_flag=True, help="Then copy FOLDER to the bucket of the setting backup_bucket.")
+@click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
+def create(
+    folder: Path,
+    recipients: tuple[str, ...],
+    oldest_s: int,
+    make_room: bool,
+    thin: bool,
+    upload: bool,
+    home: Path | None,
+) -> Answer:
+    """Back up a running or stopped node.
+
+    The command adds new ciphertext to FOLDER/vault, and sealed keys and settings to FOLDER/datakeys and FOLDER/sets.
+    It leaves out the ledger, because a node can fetch that from the other members. If the command is interrupted, run
+    it again. If the home has a missing or damaged file, the command names it, backs up the rest, and
+    ends with exit code 6.
+
+    Old backups contain the keys of records that were erased since: delete them within weeks.
+    """
+    place = home_of(home)
+    config = load_config(place, os.environ)
+    if upload and not config.backup_bucket:
+        raise usage_error(f"--upload requires the setting backup_bucket in {place.config_file}")
+    now = datetime.now(UTC)
+    try:
+        made = _create(place, config, folder, recipients, now, oldest_s, make_room=make_room, thin=thin)
+        if upload:
+            _upload(place, config.backup_bucket, folder)
+    except Exception as error:
+        _note_attempt(place, None, getattr(error, "code", "system.error"))
+        raise
+    note = _note_attempt(place, int(now.timestamp() * 1000), "record.damaged" if made.damaged else "", made.slot)
+    fields = {
+        "backup": made.name,
+        "folder": str(folder),
+        "member": config.name,
+        "ciphertexts": made.blobs,
+        "copied": made.copied,
+        "sealed_bytes": made.sealed_bytes,
+        "expired": list(made.expired),
+    }
+    words = "The backup has everything else. See what to do: caretrace health, and caretrace vault verify"
+    return replace(answer_with_damage(fields, made.damaged, words if made.damaged else None), note=note)
+
+
+def _note_attempt(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> str:
+    """Tell the node how a backup ended; returns a warning if that fails."""
+    try:
+        with as_owner(home.path):
+            write_note(home, made_ms, failure, slot)
+    except OSError as error:
+        return f"The node's status will not show this backup, because {home.path} takes no writes: {error.strerror}."
+    return ""
+
+
+def _create(
+    place: Home,
+    config: Config,
+    folder: Path,
+    recipients: Sequence[str],
+    now: datetime,
+    oldest_s: int,
+    *,
+    make_room: bool,
+    thin: bool,
+) -> CreatedBackup:
+    _check_no_home(folder, place, config)
+    genesis = load_genesis(place)
+    oldest = datetime.fromtimestamp(oldest_s, UTC)
+    if oldest > now:
+        raise usage_error("--keep is in the future, which would remove every older backup", "--keep 28d")
+    known = [parse_recipient(each) for each in recipients]
+    with Progress("looked at", "ciphertexts") as progress, as_owner_of_backups(place.path, folder):
+        told, backups = progress.tell, Backups(folder)
+        try:
+            return create_set(
+                place, config, genesis.chain_id, backups, known, now, oldest, told, makes_room=make_room, thins=thin
+            )
+        except BackupError as error:
+            if error.code == "backup.disk_full" and len(backups.names()) < 2:
+                # --make-room never removes the newest backup.
+                raise CareTraceError(
+                    error.code, str(error), hint="free some space there, or use another disk"
+                ) from None
+            raise
+
+
+def _upload(home: Home, settings: str | BucketSettings, folder: Path) -> None:
+    table = BucketSettings(url=settings) if isinstance(settings, str) else settings
+    with (
+        _bucket(home, table, "backup_bucket.") as bucket,
+        Progress("sent", "files") as progress,
+        as_owner_of_backups(home.path, folder),
+    ):
+        mirror.upload(Backups(folder), bucket, progress.tell)
+
+
+@contextmanager
+def _bucket(home: Home, settings: BucketSettings, prefix: str) -> Iterator["Bucket"]:
+    """Open a bucket of backups. Errors name its settings with ``prefix``, in place of those of the vault."""
+    try:
+        yield import_module("node.runtime.vaults").open_bucket(home, settings, os.environ)
+    except (ConfigError, VaultError) as error:
+        detail = re.sub(r"\bvault\.(?=url|endpoint|credentials|ca\b)", prefix, str(error))
+        raise BackupError("backup.bucket", f"{settings.url}: {detail.replace('vault is', 'bucket is')}") from None
+
+
+@backup.command(
+    "download",
+    example="caretrace backup download s3://backups/north /backup/north --endpoint https://objects.north.example",
+)
+@click.argument("url", metavar="s3://BUCKET/PREFIX")
+@click.argument("folder", metavar="FOLDER", type=FOLDER)
+@click.option("--endpoint", metavar="URL", help="Address of the object store.  [AWS_ENDPOINT_URL, or Amazon]")
+@click.option("--region", metavar="NAME", help="Region of the bucket.  [us-east-1]")
+@click.option("--credentials", metavar="FILE", type=FILE, help="TOML file with access_key_id and secret_access_key.")
+@click.option("--ca", metavar="FILE", type=FILE, help="Certificate of the store's private authority.")
+def download(folder: Path, **options: str | Path | None) -> Answer:
+    """Fetch the backups in a bucket into a folder, to verify or restore them.
+
+    Without --credentials, the command reads AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. If it is interrupted, run it
+    again. After a lost disk, choose the node's backup_folder, so that the node can continue these backups.
+    """
+    try:
+        settings = msgspec.convert({name: str(value) for name, value in options.items() if value}, BucketSettings)
+    except msgspec.ValidationError:
+        example = "s3://backups/north FOLDER --endpoint https://objects.north.example:9000 --region eu-central-1"
+        raise usage_error("the bucket, --endpoint or --region is invalid", example) from None
+    if Home(folder).config_file.exists():
+        raise usage_error(f"{folder} is the home of a node", "a folder for backups alone")
+    backups = Backups(folder)
+    with _bucket(Home(Path.cwd()), settings, "--") as bucket, Progress("fetched", "files") as progress:
+        fetched = mirror.download(bucket, backups, progress.tell)
+    fields = {"folder": str(folder), "newest": backups.newest(), "backups": len(backups.names()), "fetched": fetched}
+    return Answer(fields, f"{facts(fields.items())}\n\nCheck them: caretrace backup verify {shlex.quote(str(folder))}")
+
+
+@backup.command(
+    "verify",
+    example="caretrace backup verify /backup/north\n"
+    "caretrace backup verify /backup/north --key north-backup.key    # opens every record",
+)
+@click.argument("folder", metavar="FOLDER", type=INPUT_FOLDER)
+@click.option("--key", "key_file", metavar="FILE", type=FILE, help="Open the newest backup, and every record in it.")
+@click.option("--node-passphrase-file", metavar="FILE", type=FILE, help="File with the passphrase of the node's keys.")
+@passphrase
+def verify(folder: Path, key_file: Path | None, node_passphrase_file: Path | None, passphrases: Passphrases) -> Answer:
+    """Check a folder of backups completely, without the node, and list what is damaged or missing.
+
+    With --key, the command also opens the newest backup as a restored node would, with all keys and records. Exit code
+    6 if anything is wrong.
+    """
+    backups = Backups(folder)
+    newest = backups.newest()
+    with Progress("verified", "ciphertexts") as progress:
+        found = verify_sets(backups, progress.tell)
+    fields: dict[str, Any] = {"newest": newest, "backups": found.sets, "ciphertexts": found.blobs}
+    bad, words = found.bad, None
+    if key_file:
+        node_passphrases = Passphrases(node_passphrase_file, "--node-passphrase-file")
+
+        def open_keys(files: Sequence[KeyFile]) -> list[bytes]:
+            return [each["encryption"] for each in node_passphrases.open_together(files, "the node's keys")[0]]
+
+        identities = load_key(key_file, lambda: passphrases.of(key_file.name))
+        with Progress("opened", "records") as progress:
+            opened = open_records(backups, newest, identities, open_keys, progress.tell)
+        fields["records"] = opened.records
+        bad = bad | opened.bad
+        if opened.vault:
+            words = f"Only the keys of the records were checked where their ciphertext is in {opened.vault}."
+    if bad.keys() & set(backups.blobs()):
+        # A new backup compares only lengths, so it would not replace a damaged file.
+        words = (
+            f"Remove damaged files from {folder / 'vault'}; the next backup copies them again, if the node has them."
+        )
+    return answer_with_damage(fields, bad, words)
+
+
+def _check_no_home(folder: Path, home: Home, config: Config) -> None:
+    """Refuse a folder whose vault is a node's: each backup removes the ciphertext there that no backup needs.
+
+    Raises:
+        CareTraceError: the folder is a home, or has the vault of ``home``.
+    """
+    vault = [home.resolve(config.vault).resolve()] if isinstance(config.vault, str) else []
+    if Home(folder).config_file.exists() or (folder / "vault").resolve() in vault:
+        raise usage_error(f"{folder} has the vault of a node", "a folder for backups alone, best on another disk")
+
+
+def answer_with_damage(fields: dict[str, Any], bad: dict[str, str], words: str | None) -> Answer:
+    """Add the damaged or missing items to an answer, and set the exit code."""
+    shown = facts((name, value) for name, value in fields.items() if name != "next")
+    damage = table(["DAMAGED OR MISSING", "WHY"], bad.items(), "") if bad else None
+    text = "\n\n".join(part for part in (shown, damage, words) if part)
+    listed = [{"name": name, "why": why} for name, why in bad.items()]
+    return Answer({"ok": not bad, **fields, "damaged": listed}, text, exit_code=Exit.UNVERIFIED if bad else Exit.OK)

@@ -1,0 +1,1 @@
+"""``caretrace consent``. Begin in ``consent.py``."""

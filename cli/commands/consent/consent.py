@@ -1,0 +1,820 @@
+"""``caretrace consent``: grants, exclusions, care teams, requests, and consents from FHIR documents.
+
+``provisions`` has the options that describe a consent.
+"""
+
+import dataclasses
+import json
+import shlex
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Literal
+from urllib.parse import quote
+
+import click
+from msgspec import structs
+
+from caretrace.answers import consent as answers
+from caretrace.client.consents import end_of_exclusion_call, exclusion_call, grant_call, revocation_call
+from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.http import Hex, Json, as_answer, part_of
+from caretrace.client.lookup import ask, find_acting, find_did, find_id, find_signer
+from caretrace.client.provisions import ConsentOptions, category, ledger_name, provision_of, purpose, with_tags
+from caretrace.client.receipts import Receipt
+from caretrace.client.resending import call_fields, is_about, look_up_recent, open_calls
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339, show_time
+from caretrace.client.wallet import Key, Wallet
+from caretrace.client.writing import Call, await_commit
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.operations import consent as operations
+from caretrace.operations.operation import OfPatient
+from caretrace.protocol.codes import PLACEHOLDERS, PURPOSES, placeholder
+from caretrace.protocol.consent import (
+    AnswerRequest,
+    CareTeamChanged,
+    ChangeCareTeam,
+    ConsentGranted,
+    ConsentRequested,
+    EndExclusion,
+    Exclude,
+    ExclusionSet,
+    Grant,
+    Period,
+    Provision,
+    RequestGranted,
+    Revoke,
+)
+from caretrace.protocol.ids import IdKind, consent_or_exclusion
+from cli.command import Answer, Noun, read_input
+from cli.commands.outbox import calls_table
+from cli.consent_text import CONSENT_COLUMNS, category_words, consent_row, consent_sentence, provision_tree, status_of
+from cli.layout import facts, short, table, to_the_second
+from cli.lookup import HOSPITAL_ENDS_SINCE, actor, people_in, with_names, with_others_in_force
+from cli.options import FILE, OnePerson, any_case, concerned, reading, restricting, signing, writing
+from cli.provisions import limits, wanted
+from cli.sealed_research import decide_check
+from cli.summary import Mark, Summary, counted, when
+from cli.times import END
+from cli.writing import write, write_call
+
+if TYPE_CHECKING:
+    from node.fhir.consent import StatedConsent
+    from node.fhir.elements import FhirError
+
+# --- Grants and exclusions --------------------------------------------------------------------------------------------
+
+
+_patient = click.option("--patient", "who", metavar="NAME", help="The patient.  [the only key]")
+_signer = click.option("--as", "signer", metavar="NAME", help="Who signs: the patient, or a delegate.  [the patient]")
+
+
+_as_hospital = click.option(
+    "--as-hospital", is_flag=True, help="The node's member signs. It can end the rules of a former guardian of its own."
+)
+_ONLY_IF_SET = ("with_names", "paused_for", "withheld", "delegate_excluded")
+
+
+@click.group(
+    cls=Noun,
+    elsewhere={
+        "follow": "cli.commands.consent.follow:follow",
+        "research": "cli.commands.consent.research:research",
+    },
+)
+def consent() -> None:
+    """Consents: what a patient permits, revokes and excludes."""
+
+
+@consent.command(
+    "grant",
+    example=(
+        "caretrace consent grant --patient pia --to ben --purpose TREAT --category laboratory --until 7d --node north\n"
+        "caretrace consent grant --patient pia --to south/physician --purpose TREAT --except PSY --node north"
+    ),
+)
+@_patient
+@_signer
+@wanted
+@limits
+@click.option("--with-names", is_flag=True, help="Agree that a study which asks for it gets records with your name.")
+@writing
+def grant(
+    session: Session,
+    who: str | None,
+    signer: str | None,
+    uses: int | None,
+    records_max: int | None,
+    stated: ConsentOptions,
+    with_names: bool,
+) -> Answer:
+    """Permit somebody to read records, for a purpose and within limits."""
+    call = grant_call(
+        session, stated, patient=who, signer=signer, uses=uses, records_max=records_max, with_names=with_names
+    )
+    return write_call(session, call, lambda made: {"consent": made.id, "until": made.until and show_time(made.until)})
+
+
+@consent.command(
+    "exclude",
+    example="caretrace consent exclude --patient pia --to south --category genetics --node north\n"
+    "caretrace consent exclude --patient pia --sensitivity PSY --emergency --node north\n"
+    "caretrace consent exclude --patient pia --category genetics --except south --node north",
+)
+@_patient
+@_signer
+# If an exclusion covered reading only, members could still keep copies of the excluded records.
+@partial(wanted, actions_default=())
+@click.option("--emergency", is_flag=True, help="Also exclude access in emergencies.")
+@restricting
+def exclude(session: Session, who: str | None, signer: str | None, emergency: bool, stated: ConsentOptions) -> Answer:
+    """Forbid access to some records, whatever consents permit."""
+    call = exclusion_call(session, stated, patient=who, signer=signer, emergency=emergency)
+    return write_call(session, call, lambda made: {"exclusion": made.id, "until": made.until and show_time(made.until)})
+
+
+@consent.command("revoke", example="caretrace consent revoke c-mfrgg --as pia --node north")
+@click.argument("consent_id", metavar="CONSENT", type=any_case)
+@_signer
+@_as_hospital
+@restricting
+def revoke(session: Session, consent_id: str, signer: str | None, as_hospital: bool) -> Answer:
+    """End a consent; unused permits from it end too.
+
+    If other consents let the same people read, the command names them.
+    """
+    if as_hospital:
+        return _end_as_hospital(session, IdKind.CONSENT, consent_id, signer)
+    return _end(session, revocation_call(session, consent_id, signer), "consent")
+
+
+@consent.command("end-exclusion", example="caretrace consent end-exclusion x-mfrgg --as pia --node north")
+@click.argument("exclusion_id", metavar="EXCLUSION", type=any_case)
+@_signer
+@_as_hospital
+@writing
+def end_exclusion(session: Session, exclusion_id: str, signer: str | None, as_hospital: bool) -> Answer:
+    """End an exclusion, so that the patient's consents apply again.
+
+    If other exclusions are about the same people, the command names them.
+    """
+    if as_hospital:
+        return _end_as_hospital(session, IdKind.EXCLUSION, exclusion_id, signer)
+    return _end(session, end_of_exclusion_call(session, exclusion_id, signer), "exclusion")
+
+
+def _end_as_hospital(session: Session, kind: IdKind, typed: str, signer: str | None) -> Answer:
+    if signer:
+        raise usage_error("--as and --as-hospital exclude each other", "give one of them")
+    if session.status.protocol.version < HOSPITAL_ENDS_SINCE:
+        detail = f"--as-hospital requires protocol version {HOSPITAL_ENDS_SINCE}"
+        raise usage_error(detail, "until the members vote for it, the patient or a guardian signs: --as WHO")
+    found = find_id(session, kind, typed)
+    call = Revoke(kind.parse(found)) if kind is IdKind.CONSENT else EndExclusion(kind.parse(found))
+    return write_call(session, Call(None, call, lambda _: {kind.field: found}, is_sponsored=True), dict)
+
+
+def _end(session: Session, call: Call[str], kind: Literal["consent", "exclusion"]) -> Answer:
+    assert call.key is not None, "a person signs"
+    ended = write_call(session, call, lambda found: {kind: found})
+    return with_others_in_force(session, ended, kind, f"--as {shlex.quote(call.key.name)}")
+
+
+@consent.command("list", example="caretrace consent list --patient pia --node north")
+@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
+@reading
+@concerned
+def list_consents(session: Session, who: str) -> Answer:
+    """List a patient's consents and exclusions, the newest first, and what is signed but not in force.
+
+    Of the clauses under LIMITS that begin with "only", "not", "but" or "and", the last one that matches decides.
+    """
+    patient = find_did(session, who)
+    look_up_recent(session)
+    page, fields = ask(session, operations.CONSENTS, OfPatient(patient))
+    # Over the years, many people have read whose consents have ended.
+    standing = [each for each in page.consents if each.status in ("active", "pending")]
+    wallet = with_names(session, (did for each in standing for did in people_in(each.provision)))
+    ids = {each.consent for each in page.consents}
+    waiting = [kept for kept in open_calls(session.wallet) if is_about(kept, patient, ids)]
+
+    def summary() -> Summary:
+        active = Counter(each.kind for each in page.consents if status_of(each) == "active")
+        counts = f"{counted(active['consent'], 'consent')} and {counted(active['exclusion'], 'exclusion')}"
+        rows = [[each.consent, status_of(each), consent_sentence(wallet, each)] for each in page.consents]
+        body = table(["ID", "STATUS", "WHAT IT SAYS"], rows, "")
+        return Summary(f"{wallet.shown(patient)} has {counts} in force.", body=body, mark=None)
+
+    text = table(CONSENT_COLUMNS, [consent_row(wallet, each) for each in page.consents], "no consents")
+    is_paused = any(each.paused_for for each in page.consents)
+    note = "Paused: this person has changed hospital. To let them continue: caretrace consent follow NAME"
+    fields["outbox"] = [call_fields(wallet, kept) for kept in waiting]
+    listed = Answer(fields, text, note if is_paused else "").summarised(summary)
+    if not waiting:
+        return listed
+    return dataclasses.replace(listed, text=f"{text}\n\nSIGNED, BUT NOT IN FORCE:\n{calls_table(wallet, waiting)}")
+
+
+@consent.command(
+    "show",
+    example="caretrace consent show c-mfrgg --node north\ncaretrace consent show c-mfrgg --format fhir --node north",
+)
+@click.argument("consent_id", metavar="CONSENT|EXCLUSION", type=any_case)
+@click.option(
+    "--format", "form", type=click.Choice(["text", "fhir"]), default="text", help="fhir: as an HL7 FHIR R4 Consent."
+)
+@reading
+@concerned
+def show(session: Session, consent_id: str, form: str) -> Answer:
+    """Show a consent or an exclusion with all its provisions."""
+    found = find_id(session, consent_or_exclusion(consent_id), consent_id)
+    if form == "fhir":
+        resource = session.node.get(f"/v1/consents/{quote(found)}/fhir", Json)
+        return Answer({"resource": resource}, json.dumps(resource, indent=2))
+    shown, fields = ask(session, operations.CONSENT, operations.OneConsent(found))
+    left_out = ("provision", "paused", *(name for name in _ONLY_IF_SET if not fields.get(name)))
+    pairs = session.wallet.named({name: value for name, value in fields.items() if name not in left_out})
+    wallet = with_names(session, people_in(shown.provision))
+    provisions = provision_tree(wallet, shown.provision, "all")
+
+    def summary() -> Summary:
+        status = status_of(shown)
+        sentence = f"This {shown.kind} is {status}. It says: {consent_sentence(wallet, shown)}"
+        details = [short(found), f"made {when(shown.time)}", f"ended {when(shown.ended)}" if shown.ended else ""]
+        body = provisions if shown.provision.provisions or shown.provision.records else ""
+        return Summary(sentence, details, body, Mark.GOOD if status == "active" else Mark.WARNING)
+
+    return Answer(fields, f"{facts((pairs | {'status': status_of(shown)}).items())}\n\n{provisions}").summarised(
+        summary
+    )
+
+
+@consent.command(
+    "check",
+    example="caretrace consent check --to ben --record r-mfrgg --purpose TREAT --as pia --node north\n"
+    "caretrace consent check --to ren --record r-mfrgg --study s-mfrgg --as pia --node north",
+)
+@click.option("--to", "requester", metavar="WHO", required=True, help="Who would ask: a practitioner's name or DID.")
+@click.option("--record", metavar="RECORD", required=True, help="The record.")
+@click.option("--purpose", "code", metavar="CODE", help="What for, such as TREAT.")
+@click.option("--study", "study_id", metavar="STUDY", help="For this study, as its researcher.")
+@click.option(
+    "--as", "--patient", "who", cls=OnePerson, metavar="NAME", help="Who asks; only the patient sees the reason."
+)
+@signing
+def check(
+    session: Session, requester: str, record: str, code: str | None, study_id: str | None, who: str | None
+) -> Answer:
+    """Show whether somebody could read a record now, without a request.
+
+    With --as, the patient also sees which provision decides, and why.
+    """
+    if (code is None) is (study_id is None):
+        raise usage_error("name a purpose or a study", "--purpose CODE, or --study STUDY")
+    question = {"requester": find_did(session, requester), "record": find_id(session, IdKind.RECORD, record)}
+    question |= {"purpose": purpose(code)} if code else {"study": find_id(session, IdKind.STUDY, study_id or "")}
+    if who:
+        question["as"] = find_did(session, who)
+    fields, note = decide_check(session, session.node.post("/v1/consents/check", question, Json), question)
+    text = {name: value for name, value in fields.items() if name != "may_refuse"}
+    if who and text.get("code") == "consent.denied":
+        text["hint"] = _advice(fields)
+
+    def summary() -> Summary:
+        is_permitted = as_answer(fields, answers.ReadCheck).decision == "permit"
+        reader, why = (
+            session.wallet.shown(question["requester"]),
+            PURPOSES.get(question.get("purpose", ""), "the study"),
+        )
+        sentence = (
+            f"{reader} {'could' if is_permitted else 'could not'} read {short(question['record'])} for {why} now."
+        )
+        body = facts(
+            (name, value) for name, value in text.items() if name not in ("decision", "height") and value != "ok"
+        )
+        return Summary(sentence, body=body, mark=Mark.GOOD if is_permitted else Mark.BAD)
+
+    return Answer(fields, facts(text.items()), note or may_refuse(fields.get("may_refuse"))).summarised(summary)
+
+
+def _advice(decided: Json) -> str:
+    """Tell a patient how to permit what was refused; only patients see the reason."""
+    consent = str(decided.get("consent") or "")
+    if consent.startswith(IdKind.EXCLUSION.prefix):
+        return f"to permit it, end this exclusion: caretrace consent end-exclusion {consent}"
+    return "to permit it, grant a consent that covers it: caretrace consent grant"
+
+
+def may_refuse(members: object) -> str:
+    """Warn that the holders of records may refuse what this node would permit; empty if none are named."""
+    names = [str(name) for name in members] if isinstance(members, list) else []
+    if not names:
+        return ""
+    who = " and ".join(names)
+    return f"{who} may still refuse, because only they know all categories, labels and dates of the record; ask there"
+
+
+# --- Care teams -------------------------------------------------------------------------------------------------------
+
+
+_team_patient = click.option("--patient", "who", metavar="NAME", help="Whose care team.  [the only key]")
+
+
+@consent.group("team", cls=Noun)
+def team() -> None:
+    """Care teams: groups of practitioners that consents can name. Their members may change."""
+
+
+@team.command(
+    "form",
+    example=(
+        "caretrace consent team form --patient pia --with ben --with eve --node north\n"
+        "caretrace consent grant --patient pia --to t-mfrgg --purpose TREAT --node north"
+    ),
+)
+@_team_patient
+@click.option("--with", "joining", metavar="WHO", multiple=True, required=True, help="A practitioner in the team.")
+@_signer
+@writing
+def form_team(session: Session, who: str | None, joining: tuple[str, ...], signer: str | None) -> Answer:
+    """Form a care team. It can read nothing until a consent names it."""
+    return _change_team(session, None, joining, (), who, signer)
+
+
+@team.command(
+    "change", example="caretrace consent team change t-mfrgg --joining eve --leaving ben --patient pia --node north"
+)
+@click.argument("team_id", metavar="TEAM")
+@click.option("--joining", metavar="WHO", multiple=True, help="A practitioner who joins.")
+@click.option("--leaving", metavar="WHO", multiple=True, help="A practitioner who leaves.")
+@_team_patient
+@_signer
+@restricting
+def change_team(
+    session: Session,
+    team_id: str,
+    joining: tuple[str, ...],
+    leaving: tuple[str, ...],
+    who: str | None,
+    signer: str | None,
+) -> Answer:
+    """Add practitioners to a care team, or remove them.
+
+    Consents that name the team apply to its new members at once, and no longer to those who left. To let somebody else
+    keep the list: caretrace patient delegate --scope care-team.
+    """
+    return _change_team(
+        session, IdKind.TEAM.parse(find_id(session, IdKind.TEAM, team_id)), joining, leaving, who, signer
+    )
+
+
+def _change_team(
+    session: Session,
+    found: bytes | None,
+    joining: Sequence[str],
+    leaving: Sequence[str],
+    who: str | None,
+    signer: str | None,
+) -> Answer:
+    key, did, _ = find_acting(session, who, signer)
+    patient = parse_did(did)
+
+    def dids(names: Sequence[str]) -> tuple[bytes, ...]:
+        return tuple(parse_did(find_did(session, name)) for name in names)
+
+    def made(committed: Receipt) -> dict[str, object]:
+        event = committed.event(CareTeamChanged)
+        return {
+            "team": IdKind.TEAM.id(event.team),
+            "joined": list(map(encode_did, event.joining)),
+            "left": list(map(encode_did, event.leaving)),
+        }
+
+    arguments = ChangeCareTeam(found, dids(joining), dids(leaving), None if patient == key.did else patient)
+    return write(session, key, "consent.change_care_team", arguments, made)
+
+
+@team.command("list", example="caretrace consent team list --patient pia --node north")
+@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
+@reading
+@concerned
+def list_teams(session: Session, who: str) -> Answer:
+    """List a patient's care teams and their members."""
+    found, fields = ask(session, operations.CARE_TEAMS, OfPatient(find_did(session, who)))
+    return Answer(fields, _teams_table(session, found.care_teams))
+
+
+@team.command("show", example="caretrace consent team show t-mfrgg --node north")
+@click.argument("team_id", metavar="TEAM")
+@reading
+@concerned
+def show_team(session: Session, team_id: str) -> Answer:
+    """Show the members of a care team."""
+    found, fields = ask(session, operations.CARE_TEAM, operations.OneTeam(find_id(session, IdKind.TEAM, team_id)))
+    return Answer(fields, _teams_table(session, [found]))
+
+
+def _teams_table(session: Session, teams: Sequence[answers.CareTeam]) -> str:
+    shown = with_names(session, (did for each in teams for did in each.practitioners)).shown
+    rows = [[each.team, [*map(shown, each.practitioners)], each.changed] for each in teams]
+    return table(["TEAM", "WITH", "CHANGED"], rows, "no care team")
+
+
+# --- Requests for a consent -------------------------------------------------------------------------------------------
+
+
+_REQUEST_COLUMNS = [
+    "REQUEST",
+    "STATUS",
+    "PATIENT",
+    "BY",
+    "HOSPITAL",
+    "PURPOSE",
+    "CATEGORY",
+    "UNTIL",
+    "ANSWER BY",
+    "WHY",
+]
+
+
+@consent.command(
+    "requests",
+    example="caretrace consent requests --patient pia --open --node north\n"
+    "caretrace consent requests --practitioner ben --node south",
+)
+@click.option("--patient", "patient_name", metavar="PATIENT", help="Those that this patient has received.")
+@click.option("--practitioner", "practitioner_name", metavar="WHO", help="Those that this practitioner has made.")
+@click.option("--open", "is_open", is_flag=True, help="Only those that can be answered.")
+@click.option("--as", "who", metavar="NAME", help="Whose key decrypts the reasons.  [the node's member]")
+@signing
+@concerned
+def requests(
+    session: Session, patient_name: str | None, practitioner_name: str | None, is_open: bool, who: str | None
+) -> Answer:
+    """List who asks a patient for a consent, what for, and what was answered, the newest first."""
+    if (patient_name is None) is (practitioner_name is None):
+        raise usage_error("choose --patient or --practitioner", "--patient PATIENT or --practitioner WHO")
+    question = operations.RequestsQuestion(
+        patient=find_did(session, patient_name) if patient_name else None,
+        practitioner=find_did(session, practitioner_name) if practitioner_name else None,
+        open=is_open,
+    )
+    page, fields = ask(session, operations.REQUESTS, question)
+    for each, its_fields in zip(page.requests, fields["requests"], strict=True):
+        if who and not each.words:
+            each.words = its_fields["words"] = _request_reason(session, each, who)
+    text = table(_REQUEST_COLUMNS, [_request_row(session, each) for each in page.requests], "no requests")
+
+    def summary() -> Summary:
+        rows = [[each.request, each.status, _request_words(session.wallet, each)] for each in page.requests]
+        count = sum(each.status == "open" for each in page.requests)
+        body = table(["REQUEST", "STATUS", "WHAT IT ASKS"], rows, "")
+        return Summary(f"{counted(count, 'request')} can be answered.", body=body, mark=None)
+
+    return Answer(fields, text).summarised(summary)
+
+
+def _request_row(session: Session, each: answers.ConsentRequest) -> list[object]:
+    return [
+        *(each.request, each.status, session.wallet.shown(each.patient)),
+        actor(session.wallet, each.practitioner, each.actor_name, each.actor_role),
+        *(each.hospital or each.member, each.purpose, each.categories or "all"),
+        *(each.until, each.ends, each.words or "(sealed)"),
+    ]
+
+
+def _request_words(wallet: Wallet, each: answers.ConsentRequest) -> str:
+    who = f"{actor(wallet, each.practitioner, each.actor_name, each.actor_role)} at {each.hospital or each.member}"
+    what = f"{wallet.shown(each.patient)}'s {category_words(each.categories)}"
+    why = f'"{each.words}"' if each.words else "The reason is sealed."
+    due = f" Answer by {when(each.ends)}." if each.status == "open" else ""
+    return (
+        f"{who} asks to read {what} for {PURPOSES.get(each.purpose, each.purpose)} until {when(each.until)}.{due} {why}"
+    )
+
+
+def _request_reason(session: Session, request: answers.ConsentRequest, who: str) -> str | None:
+    """Decrypt the reason of a request with a person's key, from the receipt that proves who gave it."""
+    from caretrace.keys.encryption import Words, find_words
+
+    committed = await_commit(
+        session, part_of({"transaction": request.transaction}, "transaction", Hex), time.monotonic()
+    )
+    event = committed.event(ConsentRequested)
+    about = Words(session.genesis.chain_id, event.patient, event.practitioner)
+    sealed = committed.proven.transaction.arguments.words
+    return find_words([session.open(session.key(who))["sealing"]], sealed, about)
+
+
+@consent.command(
+    "answer",
+    example="caretrace consent answer w-mfrgg --grant --as pia --node north\n"
+    "caretrace consent answer w-mfrgg --grant --category laboratory --until 7d --as pia --node north\n"
+    "caretrace consent answer w-mfrgg --decline --as pia --node north",
+)
+@click.argument("request_id", metavar="REQUEST")
+@click.option("--grant/--decline", "is_granted", default=None, required=True, help="Grant the consent, or decline.")
+@click.option("--category", "categories", metavar="CODE", multiple=True, help="Grant only these.  [as requested]")
+@click.option("--until", "until_s", type=END, help="Grant it until then.  [as requested]")
+@click.option("--as", "who", metavar="NAME", help="The patient, or a delegate who may grant.  [the patient]")
+@writing
+def answer_request(
+    session: Session,
+    request_id: str,
+    is_granted: bool,
+    categories: tuple[str, ...],
+    until_s: int | None,
+    who: str | None,
+) -> Answer:
+    """Answer a practitioner who asks for a consent.
+
+    --grant grants what was requested, as consent grant does, and consent revoke ends it. To grant something else, use
+    consent grant.
+    """
+    request = find_id(session, IdKind.REQUEST, request_id)
+    asked, _ = ask(session, operations.REQUEST, operations.OneRequest(request))
+    key = session.key(who) if who else find_signer(session, asked.patient)
+    grant, until = None, None
+    if is_granted:
+        named = None if encode_did(key.did) == asked.patient else parse_did(asked.patient)
+        wanted = tuple(map(category, categories)) or tuple(asked.categories)
+        end_s = END.convert(asked.until, None, None) if until_s is None else until_s
+        grant, until = Grant(_requested_provision(asked, wanted, end_s), None, named), rfc3339(end_s * 1000)
+    elif categories or until_s is not None:
+        raise usage_error("--category and --until are for a consent that is granted", "--grant")
+    arguments = AnswerRequest(IdKind.REQUEST.parse(request), grant)
+    return write(
+        session, key, "consent.answer", arguments, lambda committed: _answered(request, committed) | {"until": until}
+    )
+
+
+def _requested_provision(asked: answers.ConsentRequest, categories: tuple[str, ...], until_s: int) -> Provision:
+    return Provision(
+        effect="permit",
+        period=Period(None, until_s),
+        practitioners=(parse_did(asked.practitioner),),
+        actions=("read",),
+        purposes=(asked.purpose,),
+        categories=categories,
+    )
+
+
+def _answered(request: str, committed: Receipt) -> dict[str, Any]:
+    granted = committed.events_of(RequestGranted)
+    consent = IdKind.CONSENT.id(granted[0].consent) if granted else None
+    return {"request": request, "answer": "granted" if granted else "declined", "consent": consent}
+
+
+# --- Importing a FHIR Consent -----------------------------------------------------------------------------------------
+
+
+_FILE_BYTES_MAX = 1 << 20
+
+
+def _documented(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the options that reading a FHIR Consent needs to a command."""
+    references = click.option(
+        "--refer",
+        "references",
+        metavar="REFERENCE=WHO",
+        multiple=True,
+        help="Meaning of a reference in the document: Patient/17=pia, Organization/3=south, Observation/5=r-mfrgg.",
+    )
+    rules_only = click.option(
+        "--rules-only", is_flag=True, help="Leave out the parts that are not rules, such as the signed paper."
+    )
+    purposes = click.option(
+        "--for-purpose",
+        "stated_purposes",
+        metavar="CODE",
+        multiple=True,
+        help="Purpose, if the document names none.",
+    )
+    return references(rules_only(purposes(function)))
+
+
+def _hint(error: "FhirError") -> str | None:
+    return {
+        "fhir.more_than_rules": "keep the document, and give --rules-only",
+        "fhir.unknown_reference": "say who it is, for example --refer Patient/17=pia --refer Organization/3=south",
+        "consent.purpose_empty": "say what for: --for-purpose TREAT",
+    }.get(error.code)
+
+
+def _read_document(
+    session: Session, file: Path, references: Sequence[str], purposes: Sequence[str], *, rules_only: bool
+) -> "StatedConsent":
+    """Read a FHIR Consent from a file; ``purposes`` apply to permissions without a purpose.
+
+    Raises:
+        CareTraceError: it is not JSON, has an unknown reference, or contains more than rules.
+        FhirError: it contains something that CareTrace cannot enforce.
+    """
+    # Imported late: only documents need FHIR.
+    from node.fhir.consent import consent_in, read_consent, with_labels_meant
+    from node.fhir.elements import FhirError, Names, once_each
+
+    try:
+        data = read_input(file, _FILE_BYTES_MAX)
+        resource = json.loads(data if len(data) <= _FILE_BYTES_MAX else b"", object_pairs_hook=once_each)
+    except FhirError:
+        raise
+    except (ValueError, RecursionError):
+        raise usage_error(f"{file} is not a JSON file of at most {_FILE_BYTES_MAX} bytes") from None
+    resource, passed_over = consent_in(resource)
+    names = Names(f"urn:caretrace:{session.genesis.chain_id.hex()}", dict(_meant(session, each) for each in references))
+    left_out, reasons = passed_over, list[FhirError]()
+    stated = None
+    try:
+        stated = read_consent(
+            resource, Names(names.system, names.references, placeholder), tuple(map(purpose, purposes))
+        )
+        left_out += stated.left_out
+        if not stated.is_active:
+            reasons.append(FhirError("fhir.not_enforced", "Consent.status", "must be active"))
+    except FhirError as error:
+        left_out += error.left_out
+        reasons += error.reasons
+    if left_out and not rules_only:
+        detail = f"the ledger cannot store {', '.join(left_out)}; keep the document, and give --rules-only"
+        reasons.append(FhirError("fhir.more_than_rules", left_out[0], detail))
+    if stated is None or reasons:
+        raise _refusal(reasons)
+    patient, performer = encode_did(stated.patient), encode_did(stated.performer)
+
+    def tagged(call: Grant | Exclude) -> Provision:
+        meant = with_labels_meant(call.provision, PLACEHOLDERS, placeholder)
+        return with_tags(
+            session, patient, meant, lambda: session.key(performer), is_exclusion=isinstance(call, Exclude)
+        )
+
+    tree = tagged(stated.call)
+    exclusion = stated.exclusion
+    if exclusion is not None:
+        exclusion = structs.replace(exclusion, provision=tagged(exclusion))
+    return dataclasses.replace(
+        stated, call=structs.replace(stated.call, provision=tree), exclusion=exclusion, left_out=tuple(left_out)
+    )
+
+
+def _refusal(reasons: Sequence["FhirError"]) -> CareTraceError:
+    """Return all faults of a document as one error, with the first fault's code and element."""
+    from node.fhir.elements import FhirError
+
+    error = FhirError.all_of(reasons)
+    said = [{"code": each.code, "field": each.field, "message": str(each)} for each in error.reasons]
+    hints = dict.fromkeys(hint for each in error.reasons if (hint := _hint(each)))
+    return CareTraceError(
+        error.code, str(error), field=error.field, hint="; ".join(hints) or None, facts={"reasons": said}
+    )
+
+
+def _meant(session: Session, text: str) -> tuple[str, str]:
+    reference, equals, name = text.rpartition("=")
+    if not equals or not reference or not name:
+        raise usage_error(f"{text!r} must have the form REFERENCE=PERSON", "--refer Patient/17=pia")
+    return reference, ledger_name(session, name)
+
+
+@consent.command(
+    "import",
+    example=(
+        "caretrace consent import consent.json --refer Patient/17=pia --rules-only --node north\n"
+        "caretrace consent show c-mfrgg --format fhir --node north > consent.json"
+    ),
+)
+@click.argument("file", metavar="FILE", type=FILE)
+@_documented
+@writing
+def import_consent(
+    session: Session,
+    file: Path,
+    references: tuple[str, ...],
+    stated_purposes: tuple[str, ...],
+    rules_only: bool,
+) -> Answer:
+    """Grant or exclude what an HL7 FHIR R4 Consent says (IHE Privacy Consent on FHIR).
+
+    Its performer signs: the patient, or a delegate. A document that denies becomes an exclusion. If it also permits
+    exceptions, it becomes an exclusion and a grant. If it contains rules that CareTrace cannot enforce, the command
+    refuses it and names them all. Parts that are not rules must be left out with --rules-only.
+    """
+    stated = _read_document(session, file, references, stated_purposes, rules_only=rules_only)
+    key = session.key(encode_did(stated.performer))
+    left_out: dict[str, object] = {"left_out": list(stated.left_out)}
+    if stated.exclusion is None:
+        sent = _send_call(session, key, stated.call, left_out)
+        return dataclasses.replace(sent, note=_ONLY_EXCLUDED) if stated.lacks_purpose else sent
+    # First the exclusion: if the grant fails, nobody can read too much.
+    excluded = _send_call(session, key, stated.exclusion, {})
+    said = {name: excluded.fields[name] for name in ("exclusion",) if name in excluded.fields}
+    said["exclusion_transaction"] = excluded.fields["transaction"]
+    try:
+        granted = _send_call(session, key, stated.call, left_out)
+    except CareTraceError as error:
+        error.facts |= said
+        error.message += f"\nThe exclusion in this document was sent: {' '.join(map(str, said.values()))}"
+        raise
+    return Answer(granted.fields | said, f"{facts(said.items())}\n{granted.text}")
+
+
+_ONLY_EXCLUDED = (
+    "the document names no purpose, so nothing is granted to those whom it exempts from the exclusion. To let them "
+    "read: caretrace consent grant --to WHO --purpose TREAT"
+)
+
+
+def _send_call(session: Session, key: Key, call: Grant | Exclude, more: dict[str, object]) -> Answer:
+    def made(committed: Receipt) -> dict[str, object]:
+        if isinstance(call, Grant):
+            return {"consent": IdKind.CONSENT.id(committed.event(ConsentGranted).consent)} | more
+        return {"exclusion": IdKind.EXCLUSION.id(committed.event(ExclusionSet).exclusion)} | more
+
+    return write(session, key, "consent.grant" if isinstance(call, Grant) else "consent.exclude", call, made)
+
+
+# --- Trying a draft on past reads -------------------------------------------------------------------------------------
+
+
+_DECISIONS = {"permit": "would permit", "deny": "would refuse", "none": "says nothing"}
+
+
+@consent.command(
+    "try",
+    example=(
+        "caretrace consent try --patient pia --to south/physician --purpose TREAT --except PSY --node north\n"
+        "caretrace consent try --exclude --patient pia --to south --node north\n"
+        "caretrace consent try --fhir consent.json --refer Patient/17=pia --rules-only --node north"
+    ),
+)
+@click.option("--patient", "who", metavar="PATIENT", help="The patient: name or DID.")
+@click.option("--exclude", "is_exclusion", is_flag=True, help="Try an exclusion, not a grant.")
+@wanted
+@limits
+@click.option("--fhir", "file", metavar="FILE", type=FILE, help="Try this FHIR R4 Consent instead.")
+@_documented
+@reading
+@concerned
+def try_draft(
+    session: Session,
+    who: str | None,
+    is_exclusion: bool,
+    stated: ConsentOptions,
+    uses: int | None,
+    records_max: int | None,
+    file: Path | None,
+    references: tuple[str, ...],
+    stated_purposes: tuple[str, ...],
+    rules_only: bool,
+) -> Answer:
+    """Try a consent on earlier requests, without granting anything.
+
+    For each request, the command shows its actual result, the result with this draft alone, and the provision that
+    decides. It also names an exclusion in force that would still forbid the access. If a FHIR document becomes an
+    exclusion and a grant, both are tried.
+    """
+    if (who is None) is (file is None):
+        raise usage_error("name a patient or a FHIR file", "--patient PATIENT, or --fhir FILE")
+    drafts: list[Grant | Exclude]
+    if file is not None:
+        document = _read_document(session, file, references, stated_purposes, rules_only=rules_only)
+        patient, drafts = encode_did(document.patient), document.calls
+    else:
+        assert who is not None, "one of the two is given"
+        patient = find_did(session, who)
+        provision = provision_of(session, patient, "deny" if is_exclusion else "permit", stated)
+        drafts = [Exclude(provision, False) if is_exclusion else Grant(provision, uses, None, records_max)]
+    *before, answer = [_tried(session, patient, each) for each in drafts]
+    for exclusion in before:
+        fields = answer.fields | {"exclusion": exclusion.fields}
+        text = f"The exclusion in this document:\n{exclusion.text}\n\nThe grant in it:\n{answer.text}"
+        answer = Answer(fields, text, answer.note)
+    return answer
+
+
+def _tried(session: Session, patient: str, draft: Grant | Exclude) -> Answer:
+    kind = "exclude" if isinstance(draft, Exclude) else "grant"
+    fields = session.node.post_msgpack("/v1/consents/try", draft, Json, patient=patient, kind=kind)
+    readings = as_answer(fields, answers.DraftTrial).readings
+    counts = Counter(each.decision for each in readings)
+    summary = {word: counts[word] for word in _DECISIONS}
+    said = ", ".join(f"{_DECISIONS[word]} {count}" for word, count in summary.items())
+    columns = ["TIME (UTC)", "WHO", "RECORD", "CATEGORY", "PURPOSE", "THEN", "THE DRAFT", "BECAUSE"]
+    wallet = with_names(session, (each.actor for each in readings))
+    text = table(columns, [_tried_row(wallet, each) for each in readings], "there are no earlier requests")
+    elsewhere = sorted({member for each in readings for member in each.may_refuse})
+    text += f"\n\nof {len(readings)}: {said}" if readings else ""
+    return Answer(fields | summary, text, may_refuse(elsewhere))
+
+
+def _tried_row(wallet: Wallet, each: answers.TriedRead) -> list[object]:
+    excluded = f"; but {short(each.excluded_by)}, an exclusion in force, still forbids it" if each.excluded_by else ""
+    return [
+        *(to_the_second(each.time), wallet.shown(each.actor), short(each.record), each.category, each.purpose),
+        "permitted" if each.outcome == "ok" else each.code,
+        _DECISIONS.get(each.decision),
+        each.because + excluded,
+    ]

@@ -1,0 +1,47 @@
+"""``caretrace consent follow``: lets a patient's consents follow a practitioner to another hospital."""
+
+from urllib.parse import quote
+
+import click
+
+from caretrace.client.lookup import find_acting, find_did
+from caretrace.client.session import Session
+from caretrace.keys.did import parse_did
+from caretrace.protocol.people import (
+    Follow,
+)
+from cli.command import Answer, Verb
+from cli.commands.patient.patient import MovedPerson, patient_option, signer_option
+from cli.layout import table
+from cli.options import writing
+from cli.writing import write
+
+
+@click.command(
+    "follow",
+    cls=Verb,
+    example="caretrace consent follow --as pia --node north\ncaretrace consent follow ben --as pia --node north",
+)
+@click.argument("practitioner", required=False)
+@patient_option
+@signer_option
+@writing
+def follow(session: Session, practitioner: str | None, who: str | None, signer: str | None) -> Answer:
+    """Let a practitioner continue at their new hospital. Without a name, list who waits for this.
+
+    When a practitioner changes hospital, the consents, care teams and delegations that name them are suspended until
+    the patient agrees. Exclusions stay in force.
+    """
+    key, patient, named = find_acting(session, who, signer)
+    if practitioner is None:
+        waiting = session.node.get(f"/v1/people/{quote(patient)}", MovedPerson).moved_practitioners
+        rows = [
+            [session.wallet.shown(str(each["practitioner"])), each["before"], each["member"], each["time"]]
+            for each in waiting
+        ]
+        text = table(["PRACTITIONER", "WAS AT", "IS AT", "SINCE"], rows, "nobody waits for an answer")
+        return Answer({"patient": patient, "moved_practitioners": waiting}, text)
+    did = find_did(session, practitioner)
+    member = session.node.get(f"/v1/people/{quote(did)}", MovedPerson).member
+    call = Follow(parse_did(did), member, named)
+    return write(session, key, "consent.follow", call, lambda _: {"practitioner": did, "member": member})

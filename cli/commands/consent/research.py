@@ -1,0 +1,238 @@
+"""``caretrace consent research``: a patient's standing rule for studies."""
+
+import shlex
+import time
+
+import click
+
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import Json, part_of
+from caretrace.client.lookup import find_did, find_id
+from caretrace.client.provisions import category
+from caretrace.client.receipts import Receipt
+from caretrace.client.session import Session
+from caretrace.client.wallet import Key
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.study import (
+    ResearchRule,
+    ResearchRuleEnded,
+    ResearchRuleSet,
+    SetResearchRule,
+    SetSealedRule,
+    find_fault,
+)
+from cli.command import Answer, Noun
+from cli.commands.study.study import (
+    all_studies,
+    exclude_research,
+    patient_option,
+    signer_option,
+    ward_of,
+)
+from cli.commands.study.terms import duo_options, duo_term, mondo_term
+from cli.layout import facts, printable, table
+from cli.options import OnePerson, any_case, concerned, restricting, signing, writing
+from cli.sealed_research import (
+    closed_note,
+    fetch_with_study,
+    is_sealing,
+    research_of,
+    seal_rule,
+)
+from cli.times import END
+from cli.writing import write
+
+
+@click.group("research", cls=Noun)
+def research() -> None:
+    """Research: a rule that permits matching studies in advance."""
+
+
+@research.command(
+    "set",
+    example=(
+        "caretrace consent research set --patient pia --permission HMB --modifier NPU --node north\n"
+        "caretrace consent research set --patient pia --permission DS --disease MONDO:0005148 --until 730d --node north"
+    ),
+)
+@patient_option
+@signer_option
+@duo_options
+@click.option(
+    "--member", "members", metavar="NAME", type=any_case, multiple=True, help="Only studies led by this member."
+)
+@click.option("--researcher", "researchers", metavar="WHO", multiple=True, help="Only studies of this researcher.")
+@click.option("--study", "studies", metavar="STUDY", multiple=True, help="Only this study.")
+@click.option("--until", "until_s", type=END, help="Only studies that end by this time.")
+@writing
+def set_rule(
+    session: Session,
+    patient: str | None,
+    who: str | None,
+    permission: str,
+    diseases: tuple[str, ...],
+    modifiers: tuple[str, ...],
+    categories: tuple[str, ...],
+    members: tuple[str, ...],
+    researchers: tuple[str, ...],
+    studies: tuple[str, ...],
+    until_s: int | None,
+) -> Answer:
+    """Permit a kind of research in advance, replacing the rule before.
+
+    It permits studies of this kind, or of a narrower one, that meet every modifier. Options that you leave out do not
+    restrict it. You join matching studies at once, also those approved later, and leave those that no longer match.
+    From protocol version 3 on, only you, your hospital and your delegates can read the rule.
+
+    Studies get no name, numbers or letters. If its ethics board agrees, a study gets the exact dates of your records.
+    """
+    rule = ResearchRule(
+        permission=duo_term(permission),
+        diseases=tuple(map(mondo_term, diseases)),
+        modifiers=tuple(map(duo_term, modifiers)),
+        categories=tuple(map(category, categories)),
+        members=members,
+        researchers=tuple(session.wallet.did(each, session.status.member) for each in researchers),
+        studies=tuple(IdKind.STUDY.parse(find_id(session, IdKind.STUDY, each)) for each in studies),
+        until_s=until_s,
+    )
+    key = session.only_key(who or patient)
+    if ward := ward_of(session, key, patient, who):
+        grant = f"--patient {encode_did(ward)} --as {shlex.quote(key.name)} --to STUDY --purpose HRESCH"
+        detail = "only the patient can permit a kind of research in advance; a guardian decides about each study"
+        raise usage_error(detail, f"caretrace consent grant {grant}")
+    if is_sealing(session):
+        return _set_sealed(session, key, rule)
+    return write(session, key, "consent.set_research_rule", SetResearchRule(rule), _followed)
+
+
+def _set_sealed(session: Session, key: Key, rule: ResearchRule) -> Answer:
+    _check_rule(session, rule)
+    for study in rule.studies:
+        fetch_with_study(session, key.did, IdKind.STUDY.id(study))
+    choice = seal_rule(session, key, rule)
+    before = _studies_joined(session, key)
+
+    def followed(_: Receipt) -> dict[str, object]:
+        after = _studies_joined(session, key)
+        return {
+            "joined": [each for each in after if each not in before],
+            "left": [each for each in before if each not in after],
+        }
+
+    return write(session, key, "consent.set_research_rule/2", SetSealedRule(choice), followed)
+
+
+def _check_rule(session: Session, rule: ResearchRule) -> None:
+    """Refuse what the ledger refuses in a public rule, because it cannot read a sealed one."""
+    from caretrace.protocol.refusals import REFUSALS
+
+    def refuse(code: str, field: str, facts: dict[str, str] | None = None) -> CareTraceError:
+        return CareTraceError(code, REFUSALS[code].text(facts or {}), field=field, hint=REFUSALS[code].hint)
+
+    if fault := find_fault(rule, "rule."):
+        raise refuse(fault.code, fault.field, fault.facts)
+    members = [each.get("name") for each in session.members()] if rule.members else []
+    for position, name in enumerate(rule.members):
+        if name not in members:
+            raise refuse("member.unknown", f"rule.members[{position}]")
+    if rule.until_s is not None and rule.until_s < int(time.time()):
+        raise refuse("study.period_over", "rule.until_s")
+
+
+def _studies_joined(session: Session, key: Key) -> list[str]:
+    """Return the open studies that a patient takes part in."""
+    session.open(key)
+    return [part_of(each, "study", str) for each in part_of(research_of(session, key.did), "studies", list[Json])]
+
+
+def _followed(committed: Receipt) -> dict[str, object]:
+    event = committed.event(ResearchRuleSet)
+    return {
+        "joined": [IdKind.STUDY.id(study) for study in event.joined],
+        "left": [IdKind.STUDY.id(study) for study in event.left],
+    }
+
+
+@research.command("end", example="caretrace consent research end --patient pia --node north")
+@patient_option
+@signer_option
+@restricting
+def end_rule(session: Session, patient: str | None, who: str | None) -> Answer:
+    """End your research rule, and leave all open studies.
+
+    A guardian or delegate gives --patient and --as. That excludes all research.
+    """
+    key, before = session.only_key(who or patient), list[str]()
+    if ward := ward_of(session, key, patient, who):
+        return exclude_research(session, key, ward)
+    try:
+        if is_sealing(session):
+            session.require_node()
+            before = _studies_joined(session, key)
+    except CareTraceError as error:
+        if error.exit_code in (Exit.USAGE, Exit.INTERRUPTED):
+            raise
+        # The list only completes the answer, so the end is signed without it.
+        if not session.note_unreachable(error):
+            click.echo(printable(f"note: cannot list the studies that you leave: {error.message}"), err=True)
+
+    def left(committed: Receipt) -> dict[str, object]:
+        named = [IdKind.STUDY.id(study) for study in committed.event(ResearchRuleEnded).left]
+        return {"left": list(dict.fromkeys([*named, *before]))}
+
+    return write(session, key, "consent.set_research_rule", SetResearchRule(None), left)
+
+
+@research.command("show", example="caretrace consent research show --patient pia --node north")
+@click.option("--patient", "--as", "who", cls=OnePerson, metavar="PATIENT", required=True, help="Name or DID.")
+@signing
+@concerned
+def show_rule(session: Session, who: str) -> Answer:
+    """Show a patient's research rule, and the open studies that it has led to: what they are about, and whom to ask."""
+    fields = research_of(session, parse_did(find_did(session, who)))
+    rule, studies = fields.get("rule"), part_of(fields, "studies", list[Json])
+    # Fetch all studies. Asking for the patient's own would tell the node what a sealed rule hides from it.
+    known = {each.get("study"): each for each in all_studies(session)} if rule or studies else {}
+    studies = [each | {"about": _about_study(known.get(each.get("study"), {}))} for each in studies]
+    fields |= {"studies": studies}
+    about = "".join(f"\n\n{facts({'study': each.get('study'), **each['about']}.items())}" for each in studies)
+    columns = ["STUDY", "VERSION", "BECAUSE THE RULE PERMITS"]
+    rows = [
+        [each.get("study"), each.get("version"), part_of(part_of(each, "reason", Json), "permission", str)]
+        for each in studies
+    ]
+    text = facts(rule.items()) if isinstance(rule, dict) else "no research rule"
+    if not fields.get("sealed"):
+        return Answer(fields, f"{text}\n\n{table(columns, rows, 'takes part in no open study')}{about}")
+    # With a sealed rule, the trail has no lines for these times, and does not name the study of a withdrawal.
+    sealed = part_of(fields, "sealed", Json)
+    rows = [[*row, each.get("time"), each.get("pulled")] for row, each in zip(rows, studies, strict=True)]
+    empty = "takes part in no open study" if sealed.get("opened") else "cannot tell the studies"
+    left = [[each.get("study"), each.get("time")] for each in part_of(sealed, "withdrawals", list[Json])]
+    parts = [text, table([*columns, "SINCE", "LAST PULLED"], rows, empty), table(["WITHDRAWN FROM", "TIME"], left, "")]
+    return Answer(
+        fields,
+        "\n\n".join(filter(None, parts)) + about,
+        _rule_note(sealed, part_of(fields, "wrongly_matched", list[str])),
+    )
+
+
+def _about_study(study: Json) -> Json:
+    """Return what a participant wants to know of a study."""
+    hospital = study.get("hospital") or study.get("member")
+    shown = {name: study.get(name) or None for name in ("title", "summary", "terms", "diseases", "categories", "end")}
+    return shown | {"hospital": hospital, "contact": study.get("contact") or f"{hospital} has named nobody; ask it"}
+
+
+def _rule_note(sealed: Json, wrong: list[str]) -> str:
+    member = part_of(sealed, "member", str)
+    if wrong:
+        return (
+            f"{member} let {', '.join(wrong)} read your records, although you did not permit it. "
+            "Stop this with: caretrace study withdraw. Then tell an ethics board."
+        )
+    if not sealed.get("opened"):
+        return closed_note(member)
+    return "" if sealed.get("checked") else f"This is what {member} says. Checking it requires the key of the patient."

@@ -1,0 +1,38 @@
+"""``caretrace evidence``: the proofs that a member has broken the rules."""
+
+import click
+
+from caretrace.client.lookup import ask
+from caretrace.client.session import Session
+from caretrace.operations.members import EVIDENCE
+from caretrace.operations.operation import NoQuestion
+from cli.command import Answer, Noun
+from cli.layout import facts, table
+from cli.lookup import find_evidence
+from cli.options import any_case, reading
+
+
+@click.group(cls=Noun)
+def evidence() -> None:
+    """Evidence against members that signed contradicting votes."""
+
+
+@evidence.command("list", example="caretrace evidence list --node north")
+@reading
+def list_evidence(session: Session) -> Answer:
+    """List members whose nodes signed contradicting votes, the newest first."""
+    page, fields = ask(session, EVIDENCE, NoQuestion())
+    rows = [[each.evidence, each.member, each.view, each.height, each.reporter] for each in page.evidence]
+    return Answer(fields, table(["EVIDENCE", "MEMBER", "VIEW", "HEIGHT", "REPORTED BY"], rows, "there is no evidence"))
+
+
+@evidence.command("show", example="caretrace evidence show e-5f3a --node north")
+@click.argument("which", metavar="EVIDENCE", type=any_case)
+@reading
+def show_evidence(session: Session, which: str) -> Answer:
+    """Show the evidence against a member.
+
+    EVIDENCE is its id, or that of its transaction. To prove it to others, use caretrace receipt get.
+    """
+    fields = find_evidence(session, which)
+    return Answer(fields, facts(fields.items()))

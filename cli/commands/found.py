@@ -1,0 +1,200 @@
+"""``caretrace found``: founds a network, over the network or with files."""
+
+import sys
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+
+from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.wallet import organisation_key
+from caretrace.keys.private_file import write_private
+from caretrace.protocol.block import (
+    EngineName,
+)
+from caretrace.protocol.genesis import (
+    KEY_KINDS,
+    Member,
+    Parameters,
+)
+from cli.command import Answer, Noun
+from cli.founding.ceremony import host_founding
+from cli.founding.draft import (
+    Draft,
+    draft_fields,
+    draft_genesis,
+    draft_text,
+    founder_with,
+    load_draft,
+    save_draft,
+    sign_draft,
+    usual_parameters,
+    with_few,
+)
+from cli.founding.first_vote import start_founder
+from cli.founding.newcomer import HomeOptions, home_options, prepare
+from cli.home import (
+    card_beside,
+    load_card,
+)
+from cli.layout import printable
+from cli.options import FILE, allow_fewer, engine, passphrase, protocol
+from cli.passphrases import Passphrases
+from cli.session import home_of
+
+_USUAL_DRAFT = Path("genesis.draft.json")
+
+
+class _FoundCommand(Noun):
+    """``found --wait N`` means ``found online``, and ``found CARD...`` means ``found draft``."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if args and args[0] not in self.commands and args[0] not in ctx.help_option_names:
+            args = ["online" if any(each.partition("=")[0] == "--wait" for each in args) else "draft", *args]
+        return super().parse_args(ctx, args)
+
+
+@click.group(cls=_FoundCommand)
+def found() -> None:
+    """Found a network: with one invitation (--wait N), or by passing files on."""
+
+
+_network = click.option("--network", default="caretrace", show_default=True, help="The network's name.")
+_limits = click.option(
+    "--parameter", "changes", metavar="NAME=NUMBER", multiple=True, help="Change a limit of the network."
+)
+
+
+@found.command("online", example="caretrace found --wait 4\ncaretrace found online --wait 4 --name north")
+@click.option(
+    "--wait", "count", metavar="N", type=click.IntRange(2, 100), required=True, help="How many founders, with you."
+)
+@home_options
+@_network
+@_limits
+@engine
+@allow_fewer
+def online(
+    count: int, options: HomeOptions, network: str, changes: tuple[str, ...], engine: EngineName, allow_fewer: bool
+) -> Answer:
+    """Invite the other founders, found the network with them, and start this node.
+
+    You can leave out the word `online`. The command creates the home, and prints an invitation for caretrace join. All
+    founders then compare six words by telephone. Their nodes start, and vote for the newest protocol version.
+
+    The node gets a random passphrase: in the file that its service reads, or else in HOME.passphrase.
+    """
+    parameters = _parameters(changes, usual_parameters(engine))
+    with_few(count, parameters, engine, allow_fewer=allow_fewer)
+    me = prepare(options, signs=True)
+    write = partial(draft_genesis, network, parameters=parameters, engine=engine, allow_fewer=allow_fewer)
+    return start_founder(me, host_founding(me, count, write, yes=options.yes), starts=not options.no_start)
+
+
+@found.command(
+    "draft",
+    schema="caretrace.found/1",
+    example="caretrace found draft north/card.json east/card.json south/card.json west/card.json",
+)
+@click.argument("cards", metavar="CARD...", nargs=-1, required=True, type=FILE)
+@_network
+@_limits
+@engine
+@allow_fewer
+@protocol
+@click.option(
+    "--out", metavar="FILE", type=FILE, default=_USUAL_DRAFT, show_default=True, help="Where to write the draft."
+)
+def draft(
+    cards: tuple[Path, ...],
+    network: str,
+    changes: tuple[str, ...],
+    engine: EngineName,
+    allow_fewer: bool,
+    protocol: int,
+    out: Path,
+) -> Answer:
+    """Write the draft of a genesis file from the founders' cards.
+
+    You can leave out the word `draft`: caretrace found CARD...
+    """
+    parameters = _parameters(changes, usual_parameters(engine))
+    found_by = [load_card(path) for path in cards]
+    made = draft_genesis(network, found_by, parameters, engine=engine, allow_fewer=allow_fewer, version=protocol)
+    try:
+        write_private(out, made.render(), replace=False)
+    except FileExistsError:
+        raise CareTraceError("draft.exists", f"{out} exists", hint="sign it, or remove it, or --out FILE") from None
+    return _draft_answer(
+        made, out, "Each founder now signs: caretrace found sign, with this file and its organisation key."
+    )
+
+
+@found.command("sign", example="caretrace found sign genesis.draft.json --organisation-key north-organisation.key")
+@click.argument("draft_file", metavar="[DRAFT]", type=FILE, default=_USUAL_DRAFT)
+@click.option(
+    "--organisation-key", "--key", "key_file", metavar="FILE", type=FILE, required=True, help="Your organisation's key."
+)
+@click.option("--card", metavar="FILE", type=FILE, help="Your card.  [the home's, or the one beside the key]")
+@click.option("--yes", is_flag=True, help="Do not ask; you have read the draft.")
+@passphrase
+def sign_genesis(draft_file: Path, key_file: Path, card: Path | None, yes: bool, passphrases: Passphrases) -> Answer:
+    """Sign a draft as a founder, if it describes your organisation correctly.
+
+    The command compares the draft with your card. In a terminal, it shows the draft and asks before it signs. The last
+    signature turns the draft into genesis.json.
+    """
+    before = load_draft(draft_file)
+    key = organisation_key(key_file)
+    founder = founder_with(before, key.did)
+    is_compared = _compare_with_card(founder, card, key_file)
+    is_attended = sys.stdin.isatty() and sys.stderr.isatty() and not yes
+    if is_attended:
+        click.echo(f"{printable(draft_text(before))}\n", err=True)
+    if not is_compared:
+        note = f"the keys of {founder.name} in the draft were NOT COMPARED with its card. Give --card FILE"
+        click.echo(f"warning: {note}", err=True)
+    # The question for the passphrase is the confirmation. A script that types it expects no other question.
+    asks_passphrase = key.file.is_sealed and not passphrases.is_given
+    if is_attended and not asks_passphrase and not click.confirm(f"Sign this for {founder.name}?", err=True):
+        raise CareTraceError("founding.not_confirmed", "nothing was signed")
+    signed, _ = sign_draft(before, passphrases.open(key.file, key.name)["organisation"], key.did)
+    place = save_draft(signed, draft_file)
+    after = "All have signed. Put genesis.json into each home, then: caretrace start"
+    answer = _draft_answer(signed, place, "Pass it on to those who are missing." if signed.missing else after)
+    return Answer({**answer.fields, "card_compared": is_compared}, answer.text)
+
+
+def _compare_with_card(founder: Member, card: Path | None, key_file: Path) -> bool:
+    """Refuse a draft that describes a founder otherwise than their card. Return False if there is no card."""
+    of_home, beside = home_of(None).card_file, card_beside(key_file)
+    if card is None and of_home.exists() and load_card(of_home).name == founder.name:
+        card = of_home
+    if card is None and not beside.exists():
+        return False
+    mine = load_card(card or beside).member()
+    # The node's address and role may have changed since the card was put beside the key.
+    compared = [f"{kind}_key" for kind in KEY_KINDS] + (["name", "addresses", "roles"] if card else [])
+    if differing := [name for name in compared if getattr(mine, name) != getattr(founder, name)]:
+        detail = f"the draft's entry for {founder.name} differs from {card or beside} in {', '.join(differing)}"
+        hint = "ask for a draft with your card; if that card is outdated, give the current one with --card"
+        raise CareTraceError("founding.card_differs", f"{detail}; nothing was signed", hint=hint)
+    return True
+
+
+def _parameters(changes: Sequence[str], usual: Parameters) -> Parameters:
+    known = asdict(usual)
+    wanted: dict[str, Any] = {}
+    for change in changes:
+        name, _, number = change.partition("=")
+        if name not in known or not number.isascii() or not number.isdigit() or len(number) > 18:
+            raise usage_error(f"{change!r} is not NAME=NUMBER with one of {', '.join(sorted(known))}")
+        wanted[name] = int(number)
+    return replace(usual, **wanted)
+
+
+def _draft_answer(draft: Draft, place: Path, advice: str) -> Answer:
+    return Answer(draft_fields(draft) | {"file": str(place)}, f"{draft_text(draft, file=str(place))}\n\n{advice}")

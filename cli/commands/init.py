@@ -1,0 +1,149 @@
+"""``caretrace init``: creates a node's home and its keys."""
+
+import select
+import sys
+import termios
+from contextlib import suppress
+from pathlib import Path
+from typing import Literal
+
+import click
+
+from caretrace.client.errors import usage_error
+from cli.command import Answer, Verb
+from cli.home import (
+    ABOUT_RETENTION,
+    RETENTION_UNSET,
+    SET_RETENTION,
+    USUAL_PORT,
+    YEARS,
+    NewHome,
+    card_beside,
+    create_home,
+    listening_at,
+    require_member_name,
+    set_retention,
+)
+from cli.layout import facts
+from cli.options import FILE, FOLDER, new_passphrase
+from cli.passphrases import Passphrases
+from cli.session import home_of
+from node.config import multiaddr
+
+_ANSWER_S = 25
+"""How long ``init`` waits for the retention. It is below the 30 s after which pexpect gives up."""
+_NOT_APART = (
+    "the organisation key has the node's passphrase, which stays on this server. "
+    "To give it another one, create the home with --organisation-passphrase-file."
+)
+
+
+@click.command(
+    cls=Verb,
+    example="caretrace init --name north --home /var/lib/caretrace --host north.example --port 4101",
+)
+@click.option("--name", required=True, help="The member's name in the network: lower-case letters, digits, -.")
+@click.option("--home", metavar="DIR", type=FOLDER, help="Folder to create; it must not exist, or be empty.")
+@click.option("--host", default="127.0.0.1", show_default=True, help="Address or name by which others find the node.")
+@click.option(
+    "--port", type=click.IntRange(1, 65535), default=USUAL_PORT, show_default=True, help="TCP port of the node."
+)
+@click.option("--http", "http_tcp", default="off", show_default=True, help="HOST:PORT for health, and for people.")
+@click.option(
+    "--role",
+    type=click.Choice(["validator", "observer"]),
+    default="validator",
+    show_default=True,
+    help="Whether the node votes on blocks.",
+)
+@click.option("--organisation-key", metavar="FILE", type=FILE, help="File for the new key.  [NAME-organisation.key]")
+@click.option("--rejoin", metavar="FILE", type=FILE, help="Your organisation's existing key; all other keys are new.")
+@click.option("--organisation-passphrase-file", metavar="FILE", type=FILE, help="File with that key's passphrase.")
+@click.option(
+    "--retain-years",
+    metavar="YEARS",
+    type=YEARS,
+    envvar="CARETRACE_RETAIN_YEARS",
+    help="How long your law requires you to keep a record that its patient wants erased.",
+)
+@new_passphrase
+def init(
+    name: str,
+    home: Path | None,
+    host: str,
+    port: int,
+    http_tcp: str,
+    role: Literal["observer", "validator"],
+    organisation_key: Path | None,
+    rejoin: Path | None,
+    organisation_passphrase_file: Path | None,
+    retain_years: int | None,
+    passphrases: Passphrases,
+    no_passphrase: bool,
+) -> Answer:
+    """Create a node's home: its keys, its settings, and a card.
+
+    Send the card to the other founders. The organisation key is written outside the home. It appoints and replaces all
+    other keys, so keep it offline. With --rejoin, the existing organisation key is read, and the card is for members
+    recover.
+
+    If the command asks you for a passphrase, it also asks how long records must be kept. Scripts give --retain-years.
+    """
+    require_member_name(name)
+    if rejoin and (organisation_key or organisation_passphrase_file):
+        raise usage_error("--rejoin uses the existing organisation key: omit the options for a new one")
+    if no_passphrase and organisation_passphrase_file:
+        raise usage_error("use either --no-passphrase or --organisation-passphrase-file")
+    place = home_of(home)
+    cold = rejoin or organisation_key or Path(f"{name}-organisation.key")
+    cold_passphrases = Passphrases(organisation_passphrase_file) if organisation_passphrase_file else passphrases
+    wanted = NewHome(
+        home=place,
+        name=name,
+        listen=listening_at(host, port),
+        advertise=multiaddr(host, port),
+        organisation_key=cold,
+        passphrase=passphrases.choose(f"the node {name}", unprotected=no_passphrase),
+        organisation_passphrase=None
+        if rejoin
+        else cold_passphrases.choose(f"the organisation {name}", unprotected=no_passphrase),
+        http_tcp=http_tcp,
+        role=role,
+        rejoins=rejoin is not None,
+        retain_years=retain_years,
+    )
+    create_home(wanted)
+    is_attended = not (no_passphrase or passphrases.is_given) and sys.stdin.isatty() and sys.stderr.isatty()
+    if retain_years is None and is_attended and not click.get_current_context().meta["as_json"]:
+        retain_years = _ask_retention()
+        if retain_years is not None:
+            set_retention(wanted, retain_years)
+    fields = {"name": name, "home": str(place.path), "card": str(place.card_file), "organisation_key": str(cold)}
+    warning = f"TAKE {cold} OFFLINE: it replaces every other key of {name}, and a node never needs it."
+    if not rejoin:
+        warning += f"\nKeep {card_beside(cold)} beside it: found sign compares the draft with it."
+    if passphrases.is_given and wanted.passphrase and wanted.passphrase == wanted.organisation_passphrase:
+        warning += f"\n\nNote: {_NOT_APART}"
+    if retain_years is None:
+        warning += f"\n\nNote: {RETENTION_UNSET}. Before the first record, {SET_RETENTION}."
+    return Answer(fields | {"retain_years": retain_years}, f"{facts(fields.items())}\n\n{warning}")
+
+
+def _ask_retention() -> int | None:
+    """Ask for the years; None without an answer. A script that types the passphrases does not expect this question."""
+    click.echo(ABOUT_RETENTION, err=True)
+    with suppress(KeyboardInterrupt):
+        while True:
+            click.echo(
+                f"For how many years must you keep records (Enter or {_ANSWER_S} s: later): ", nl=False, err=True
+            )
+            if not (select.select([sys.stdin], [], [], _ANSWER_S)[0] and (answer := sys.stdin.readline().strip())):
+                break
+            try:
+                return int(YEARS(answer))
+            except click.BadParameter:
+                click.echo(f"Type a number from {YEARS.min} to {YEARS.max}.", err=True)
+    # The shell must not get half an answer.
+    termios.tcflush(sys.stdin, termios.TCIFLUSH)
+    click.echo(err=True)
+    return None

@@ -1,0 +1,119 @@
+"""``caretrace join``: joins the founders of a new network, or a network that exists."""
+
+import os
+from dataclasses import asdict
+from pathlib import Path
+
+import click
+
+from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.keys.private_file import write_private
+from caretrace.protocol.genesis import (
+    as_rendered,
+)
+from caretrace.protocol.invite import (
+    INVITE_BYTES_MAX,
+    Invitation,
+    load_invite,
+)
+from cli.command import Answer, Verb, read_input
+from cli.commands.members.invite import invite_fields
+from cli.founding.admission import await_invite
+from cli.founding.ceremony import join_founding
+from cli.founding.first_vote import start_founder
+from cli.founding.invitation import is_invitation, read_invitation
+from cli.founding.newcomer import HomeOptions, home_options, prepare
+from cli.home import (
+    as_owner,
+    home_option,
+    load_card,
+)
+from cli.layout import facts
+from cli.options import FILE
+from cli.passphrases import Passphrases
+from cli.running import run_node
+from cli.session import home_of
+from cli.summary import Summary
+from node.config import Home, load_config
+
+
+@click.command(
+    "join",
+    cls=Verb,
+    example="caretrace join ct1-mfrgg…\ncaretrace join --wait\ncaretrace join harbour.invite --home /var/lib/caretrace",
+)
+@click.argument("invite_file", metavar="[INVITATION|FILE]", type=FILE, required=False)
+@click.option("--wait", "waits", is_flag=True, help="Join a network that exists: wait for the call of a member.")
+@home_options
+def join(invite_file: Path | None, waits: bool, options: HomeOptions) -> Answer:
+    """Join the founders of a new network, or a network that exists.
+
+    With the INVITATION that found --wait has printed, the command creates the home, signs the founding, and starts the
+    node. With --wait, it prints an invitation for a member instead. In both cases you compare six words by telephone.
+
+    With the FILE of members invite and a home from init, it runs the node until it is stopped. A later member's node
+    connects once the members have admitted its card. `caretrace status` shows what it is waiting for.
+    """
+    if waits == (invite_file is not None):
+        raise usage_error("give either an invitation or --wait", "caretrace join ct1-…, or caretrace join --wait")
+    if invite_file is None:
+        return _join_later(options)
+    is_typed = is_invitation(str(invite_file)) and not os.path.exists(invite_file)
+    data = str(invite_file).encode() if is_typed else read_input(invite_file, INVITE_BYTES_MAX)
+    if not is_invitation(text := data.decode(errors="replace")):
+        return _join_with_file(data, options)
+    invitation = read_invitation(text, "founding")
+    me = prepare(options, signs=True)
+    return start_founder(me, join_founding(me, invitation, yes=options.yes), starts=not options.no_start)
+
+
+def _join_later(options: HomeOptions) -> Answer:
+    me = prepare(options, signs=False)
+    data = await_invite(me, yes=options.yes)
+    found = load_invite(data)
+    _store_invite(me.home, data, found)
+    if not options.no_start:
+        me.start()
+    sentence = (
+        f"{me.card.name} has the invite of {found.invite.inviter}. Its node connects once the members have voted."
+    )
+    summary = Summary(sentence, body="\n".join(me.advice(has_started=not options.no_start)))
+    return Answer(invite_fields(found) | {"home": str(me.home.path)}, summary.text())
+
+
+def _join_with_file(data: bytes, options: HomeOptions) -> Answer:
+    used = ("home", "no_start", "passphrase_file")
+    if unused := [name for name, value in asdict(options).items() if value not in (None, False) and name not in used]:
+        raise usage_error(
+            f"--{unused[0].replace('_', '-')} requires an invitation or --wait", "caretrace init has it too"
+        )
+    place = home_of(options.home)
+    config = load_config(place, os.environ)
+    found = load_invite(data)
+    _check_invited(place, config.name, found)
+    _store_invite(place, data, found)
+    if not options.no_start:
+        return run_node(place, Passphrases(options.passphrase_file))
+    fields = invite_fields(found) | {"home": str(place.path)}
+    start = f"caretrace start {home_option(place.path)}"
+    after = f"Compare chain_id and service_key with {found.invite.inviter} by telephone; then: {start}"
+    return Answer(fields, f"{facts(fields.items())}\n\n{after}")
+
+
+def _check_invited(home: Home, name: str, found: Invitation) -> None:
+    if found.invite.name != name:
+        raise usage_error(f"the invite is for {found.invite.name}, and this home is {name}'s")
+    if load_card(home.card_file).name != name:
+        raise CareTraceError("card.damaged", f"{home.card_file} belongs to another member")
+
+
+def _store_invite(home: Home, data: bytes, found: Invitation) -> None:
+    with as_owner(home.path):
+        try:
+            write_private(home.genesis_file, found.invite.genesis, replace=False)
+        except FileExistsError:
+            if as_rendered(home.genesis_file.read_bytes()) != found.invite.genesis:
+                detail = f"{home.genesis_file} is of another network than the invite"
+                raise CareTraceError("genesis.exists", detail, hint="make another home for it") from None
+        # A newer invite may replace an older one, because members move.
+        write_private(home.invite_file, data, replace=True)

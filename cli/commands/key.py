@@ -1,0 +1,280 @@
+"""``caretrace key``: creates and moves people's keys, and replaces them on the ledger."""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import click
+import msgspec
+
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import Hex, Json
+from caretrace.client.session import Session
+from caretrace.client.wallet import Key, Wallet, next_file, organisation_key
+from caretrace.client.writing import commit
+from caretrace.keys.did import encode_did, is_did, parse_did
+from caretrace.keys.keyfile import KeyFile, Kind, copy_key_file, create_key_file, load_key_file, new_secrets
+from caretrace.protocol.people import (
+    KeyRotated,
+    RotateKey,
+)
+from cli.command import Answer, Noun
+from cli.layout import facts, table
+from cli.lookup import show_acting, still_acting
+from cli.options import FILE, keeping, new_passphrase, signing
+from cli.passphrases import Passphrases
+
+# --- caretrace key ----------------------------------------------------------------------------------------------------
+
+
+@click.group(cls=Noun)
+def key() -> None:
+    """People's keys in a wallet, which sign calls and open records."""
+
+
+@key.command("new", example="caretrace key new pia --kind patient\ncaretrace key new ben --kind practitioner")
+@click.argument("name")
+@click.option(
+    "--kind",
+    type=click.Choice(["patient", "practitioner", "organisation"]),
+    default="patient",
+    show_default=True,
+    help="The person's role.",
+)
+@keeping
+@new_passphrase
+def new(wallet: Wallet, name: str, kind: Kind, passphrases: Passphrases, no_passphrase: bool) -> Answer:
+    """Create a person's keys: one signs, one opens sealed data.
+
+    Use NAME@MEMBER for a patient's second hospital. Others then cannot see that both DIDs belong to one person.
+    """
+    path = wallet.path_of(name)
+    wallet.require_free(name)
+    wallet.create_key(name, kind, passphrase=passphrases.choose(name, unprotected=no_passphrase))
+    return _key_answer(Key(name, load_key_file(path)))
+
+
+@key.command("officer", example="caretrace key officer ann.key")
+@click.argument("path", metavar="FILE", type=FILE)
+@new_passphrase
+def officer(path: Path, passphrases: Passphrases, no_passphrase: bool) -> Answer:
+    """Create the key of an officer, who signs for a member, and show its public key. This needs no network.
+
+    If FILE exists, it is only shown. Keep the file away from the node's machine.
+    """
+    is_new = not path.exists()
+    if is_new:
+        chosen = passphrases.choose(str(path), unprotected=no_passphrase)
+        create_key_file(path, "organisation", new_secrets("organisation"), chosen)
+    found = organisation_key(path)
+    fields = {"file": str(path), "public_key": found.did.hex(), "created": is_new}
+    note = "" if found.file.is_sealed else "This is a TEST KEY: its file protects nothing."
+    return Answer(fields, facts(fields.items()), note)
+
+
+@key.command("list", example="caretrace key list")
+@keeping
+def list_keys(wallet: Wallet) -> Answer:
+    """List the keys in the wallet, and the names it has for others."""
+    rows: list[dict[str, str | None]] = []
+    for name, entry in wallet.entries().items():
+        if isinstance(entry, KeyFile):
+            protected = "passphrase" if entry.is_sealed else "none (test key)"
+            rows.append({"name": name, "kind": entry.kind, "did": _did(Key(name, entry)), "protection": protected})
+        elif isinstance(entry, bytes):
+            rows.append({"name": name, "kind": "petname", "did": encode_did(entry), "protection": None})
+        else:
+            rows.append({"name": name, "kind": "unusable", "did": None, "protection": None, "why": str(entry)})
+    columns = [[row["name"], row["kind"], row["did"], row.get("why") or row["protection"]] for row in rows]
+    empty = f"no keys in {wallet.folder}"
+    return Answer(
+        {"wallet": str(wallet.folder), "keys": rows}, table(["NAME", "KIND", "DID", "SEALED BY"], columns, empty)
+    )
+
+
+@key.command("show", example="caretrace key show pia")
+@click.argument("who", metavar="NAME")
+@keeping
+def show(wallet: Wallet, who: str) -> Answer:
+    """Show the public part of a key, or the DID for a name."""
+    if is_did(who) or wallet.knows_keys(who):
+        return _key_answer(wallet.key(who))
+    did = encode_did(wallet.did(who))
+    return Answer({"name": who, "kind": "petname", "did": did}, facts([("name", who), ("did", did)]))
+
+
+@key.command("export", example="caretrace key export pia --out /media/stick/pia.key")
+@click.argument("who", metavar="NAME")
+@click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [NAME.key]")
+@keeping
+def export(wallet: Wallet, who: str, out: Path | None) -> Answer:
+    """Copy a key file out of the wallet. It stays sealed."""
+    found = wallet.key(who)
+    place = out or Path(f"{found.name}.key")
+    copy_key_file(found.file, place)
+    warning = "" if found.file.is_sealed else "\nThis is a test key: anybody who can read the file can use it."
+    return Answer({"name": found.name, "file": str(place)}, facts([("file", place)]) + warning)
+
+
+@key.command(
+    "import", example="caretrace key import /media/stick/pia.key\ncaretrace key import did:key:z6Mk... --name ben"
+)
+@click.argument("source", metavar="FILE|DID")
+@click.option("--name", help="Its name in the wallet.  [the file's]")
+@keeping
+def import_key(wallet: Wallet, source: str, name: str | None) -> Answer:
+    """Add a key file to the wallet, or a name for somebody's DID."""
+    if is_did(source):
+        if name is None:
+            raise usage_error("a DID requires --name NAME")
+        path = wallet.keep_petname(name, parse_did(source))
+        return Answer({"name": name, "kind": "petname", "did": source}, facts([("name", name), ("file", path)]))
+    file = load_key_file(Path(source))
+    if file.kind in ("node", "retired"):
+        raise CareTraceError("keyfile.wrong_kind", f"{source} contains a node's keys, which belong in the node's home")
+    name = name or Path(source).stem
+    path = wallet.path_of(name)
+    wallet.require_free(name)
+    wallet.make_folder()
+    return _key_answer(Key(name, copy_key_file(file, path)))
+
+
+def _did(key: Key) -> str:
+    return encode_did(key.did)
+
+
+def _key_answer(key: Key) -> Answer:
+    sealing = key.file.public.get("sealing")
+    fields = {
+        "name": key.name,
+        "kind": key.file.kind,
+        "did": _did(key),
+        "signing_key": key.signing_key.hex(),
+        "sealing_key": sealing.hex() if sealing else None,
+        "protection": "passphrase" if key.file.is_sealed else None,
+        "file": str(key.file.path),
+    }
+    note = "" if key.file.is_sealed else "\nThis is a TEST KEY: its file protects nothing."
+    return Answer(fields, facts(fields.items()) + note)
+
+
+# --- Replacing keys ---------------------------------------------------------------------------------------------------
+# After an interruption, either the old keys or the new ones are in use, and the same command finishes the change. The
+# new keys are on disk before the ledger learns of them, and replace the old ones only after it has named them.
+
+
+class KeyHolder(msgspec.Struct):
+    """A person, and their key on the ledger."""
+
+    signing_key: Hex
+    recovery: Json | None = None
+
+
+@key.command(
+    "rotate",
+    example="caretrace key rotate pia --node north\n"
+    "caretrace key rotate ben --node south --passphrase-file old.txt --new-passphrase-file new.txt",
+)
+@click.argument("who", metavar="NAME")
+@click.option(
+    "--new-passphrase-file", metavar="FILE", type=FILE, help="File with the passphrase for the new keys.  [as before]"
+)
+@signing
+def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> Answer:
+    """Replace a person's keys. Do this immediately if somebody else may have the old ones.
+
+    The DID and all its consents stay. The old key becomes invalid with the next block, and so do its unused permits.
+    The file stays in the wallet's folder retired/ to open older data. If the command is interrupted, run it again. A
+    patient also sees who may still act for them, and the command that ends it.
+    """
+    key = session.key(who)
+    (secrets,), passphrase = session.passphrases.open_together([key.file], key.name)
+    if new_passphrase_file is not None:
+        passphrase = Passphrases(new_passphrase_file).choose(key.name)
+    fresh = _fresh_keys(key, passphrase)
+    told = _have_named(session, key, fresh, secrets, passphrase)
+    # Requests to a node over the network are signed with the new keys, which are still in their own file.
+    acting = still_acting(session, key, key.did)
+    _take_place(key, fresh)
+    fields = {
+        "name": key.name,
+        "did": encode_did(key.did),
+        "signing_key": fresh.public["signing"].hex(),
+        "sealing_key": fresh.public["sealing"].hex(),
+        "retired": str(_retired_file(key)),
+        **told,
+    }
+    text = facts(fields.items()) + show_acting(session, acting)
+    return Answer(fields | {"still_acting": acting}, text)
+
+
+def _fresh_keys(key: Key, passphrase: bytes | None) -> KeyFile:
+    """Return the new keys: those of an interrupted command, or new ones."""
+    path = next_file(key.file.path)
+    if path.exists():
+        return load_key_file(path)
+    return create_key_file(path, key.file.kind, new_secrets(key.file.kind), passphrase, inception=key.did)
+
+
+def _have_named(
+    session: Session, key: Key, fresh: KeyFile, secrets: dict[str, bytes], passphrase: bytes | None
+) -> dict[str, Any]:
+    """Have the ledger name the new key if it does not yet; returns fields for the answer."""
+    opened = fresh.open_secrets(passphrase)
+    if _is_in_force(session, key.did, fresh.public["signing"]):
+        return {}
+    arguments = RotateKey(fresh.public["sealing"])
+    try:
+        done = commit(session, key, secrets, "identity.rotate_key", arguments, with_seed=opened["signing"])
+    except CareTraceError as error:
+        if error.exit_code in (Exit.NOT_COMMITTED, Exit.UNREACHABLE, Exit.INTERRUPTED):
+            error.message = f"not yet in force: {error.message}\nKeep {fresh.path}: it may become your only valid key."
+            error.hint = "run this command again until it succeeds"
+        if error.exit_code is Exit.UNREACHABLE:
+            raise
+        # An interrupted command may have finished since we asked the ledger.
+        if _is_in_force(session, key.did, fresh.public["signing"]):
+            return {}
+        raise
+    done.event(KeyRotated)
+    proven = done.proven
+    return {
+        "transaction": proven.transaction.id.hex(),
+        "height": proven.header.height,
+        "status": proven.outcome.code,
+        "latency_ms": done.latency_ms,
+    }
+
+
+def _is_in_force(session: Session, did: bytes, signing_key: bytes) -> bool:
+    """Return whether the ledger has this key as a person's current one."""
+    session.require_same_network()
+    return session.node.get(f"/v1/people/{quote(encode_did(did))}", KeyHolder).signing_key == signing_key.hex()
+
+
+def _take_place(key: Key, fresh: KeyFile) -> None:
+    retired = _retired_file(key)
+    retired.parent.mkdir(mode=0o700, exist_ok=True)
+    if not retired.exists():
+        copy_key_file(key.file, retired)
+    os.replace(fresh.path, key.file.path)
+
+
+def _retired_file(key: Key) -> Path:
+    return key.file.path.parent / "retired" / f"{key.name}-{key.signing_key.hex()[:16]}.key"
+
+
+def give_key(session: Session, key: Key, did: bytes, finish: Callable[[], Json]) -> Answer:
+    """Make a new key a patient's by the call that ``finish`` commits, if it is not yet. Write the DID to its file."""
+    (secrets,), passphrase = session.passphrases.open_together([key.file], key.name)
+    told = {} if _is_in_force(session, did, key.signing_key) else finish()
+    if key.file.inception != did:
+        # Not NAME.next: that file may be the only copy of keys from an interrupted rotation.
+        named = key.file.path.with_suffix(".recovered")
+        named.unlink(missing_ok=True)
+        os.replace(create_key_file(named, key.file.kind, secrets, passphrase, inception=did).path, key.file.path)
+    fields = {"name": key.name, "did": encode_did(did), "signing_key": key.signing_key.hex(), **told}
+    acting = still_acting(session, key, did)
+    return Answer(fields | {"still_acting": acting}, facts(fields.items()) + show_acting(session, acting))

@@ -1,0 +1,1 @@
+"""``caretrace members``. Begin in ``members.py``."""

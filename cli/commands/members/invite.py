@@ -1,0 +1,145 @@
+"""``caretrace members invite``: tells a hospital that wants to join which network this is."""
+
+import os
+import time
+from pathlib import Path
+
+import click
+import msgspec
+
+from caretrace.client.errors import CareTraceError
+from caretrace.client.http import Hex, part_of
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339
+from caretrace.keys.keyfile import KeyFile, load_key_file
+from caretrace.keys.private_file import write_private
+from caretrace.protocol.block import (
+    CERTIFICATE,
+    HEADER,
+    RESULT,
+)
+from caretrace.protocol.invite import (
+    INVITE_VERSION,
+    Contact,
+    Invite,
+    load_invite,
+    sign_invite,
+)
+from caretrace.protocol.invite import Invitation as VerifiedInvite
+from cli.command import Answer, Verb
+from cli.founding.admission import deliver_invite
+from cli.founding.invitation import Invitation, is_invitation, read_invitation
+from cli.founding.newcomer import passphrase_file_of
+from cli.home import (
+    require_member_name,
+)
+from cli.layout import facts
+from cli.options import FILE, any_case, signing
+from cli.passphrases import Passphrases
+from cli.service import home_and_service
+from cli.session import home_of_node
+from cli.summary import Summary
+from node.config import load_config
+from node.proxy import proxy_of
+
+
+class _Head(msgspec.Struct):
+    header: Hex
+    result: Hex
+    certificate: Hex | None
+
+
+@click.command(
+    "invite",
+    cls=Verb,
+    example="caretrace members invite ct2-mfrgg…\ncaretrace members invite harbour --home /var/lib/caretrace",
+)
+@click.argument("name", metavar="INVITATION|NAME", type=any_case)
+@click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [NAME.card.json, or NAME.invite]")
+@signing
+def invite(session: Session, name: str, out: Path | None) -> Answer:
+    """Give a hospital an invite, with the network's identity and the members' addresses.
+
+    With the INVITATION that its join --wait has printed, the command calls the hospital and fetches its card. You both
+    compare six words by telephone. With a NAME, it writes the invite to a file.
+
+    An invite admits nobody: propose the hospital's card, and vote. The node's service key signs the invite, so you need
+    the node's passphrase.
+    """
+    if is_invitation(name):
+        return _call(session, read_invitation(name, "admission"), out)
+    require_member_name(name)
+    keys = load_key_file(home_of_node(session).key_file)
+    made = _invite_for(session, keys, name)
+    data = sign_invite(made, session.passphrases.open(keys, f"the node {session.status.member}")["service"])
+    place = out or Path(f"{name}.invite")
+    fields = invite_fields(load_invite(data)) | {"file": str(place)}
+    write_private(place, data, replace=True)
+    return Answer(
+        fields,
+        f"{facts(fields.items())}\n\nSend it to the hospital, and tell them chain_id and service_key by telephone.",
+    )
+
+
+def _call(session: Session, invitation: Invitation, out: Path | None) -> Answer:
+    home, service = home_and_service(home_of_node(session).path)
+    keys, stored = load_key_file(home.key_file), passphrase_file_of(home, service)
+    source = Passphrases(stored) if stored.exists() and not session.passphrases.is_given else session.passphrases
+    seeds = source.open(keys, f"the node {session.status.member}")
+    card, data = deliver_invite(
+        invitation,
+        seeds["node"],
+        proxy_of(home, load_config(home, os.environ)),
+        lambda name: sign_invite(_invite_for(session, keys, name), seeds["service"]),
+    )
+    place = out or Path(f"{card.name}.card.json")
+    write_private(place, msgspec.json.format(msgspec.json.encode(card)) + b"\n", replace=True)
+    propose = f"caretrace members propose admit {place} --key {session.status.member}-organisation.key"
+    text = Summary(f"{card.name} has its invite, and you have its card.", [f"Next: {propose}"]).text()
+    return Answer(invite_fields(load_invite(data)) | {"card": str(place)}, text)
+
+
+def _invite_for(session: Session, keys: KeyFile, name: str) -> Invite:
+    contacts = [
+        Contact(
+            part_of(member, "name", str),
+            bytes.fromhex(part_of(member, "node_key", str)),
+            tuple(part_of(member, "addresses", list[str])),
+        )
+        for member in session.members()
+    ]
+    # The proof of any key contains the newest certified block, so any key will do.
+    head = session.node.get("/v1/state/00", _Head, proof="true")
+    if head.certificate is None:
+        raise CareTraceError("invite.too_early", "the network has not committed a block yet", hint="try again later")
+    made = Invite(
+        version=INVITE_VERSION,
+        name=name,
+        inviter=session.status.member,
+        service_key=keys.public["service"],
+        time_s=int(time.time()),
+        genesis=session.node.get_bytes("/v1/genesis"),
+        epochs=session.node.get_bytes("/v1/epochs"),
+        members=tuple(contacts),
+        header=HEADER.decode(bytes.fromhex(head.header)),
+        result=RESULT.decode(bytes.fromhex(head.result)),
+        certificate=CERTIFICATE.decode(bytes.fromhex(head.certificate)),
+    )
+    session.require_same_network()
+    return made
+
+
+def invite_fields(found: VerifiedInvite) -> dict[str, object]:
+    """Return what an invite states."""
+    stated = found.invite
+    return {
+        "name": stated.name,
+        "network": found.genesis.body.name,
+        "chain_id": found.genesis.chain_id.hex(),
+        "inviter": stated.inviter,
+        "service_key": stated.service_key.hex(),
+        "made": rfc3339(stated.time_s * 1000),
+        "height": stated.header.height,
+        "epoch": stated.header.epoch,
+        "members": [member.name for member in stated.members],
+    }

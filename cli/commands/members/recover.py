@@ -1,0 +1,644 @@
+"""``caretrace members recover``: reopens a ledger on which fewer than a quorum can vote.
+
+There are three steps, and each can be repeated: one member writes a draft, the organisations sign copies of it in any
+order, and each operator applies the signed file. The network does not change before enough have signed.
+"""
+
+import os
+import signal
+import sys
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+from msgspec.structs import replace
+
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import Hex, Node
+from caretrace.client.locator import Locator
+from caretrace.client.session import Session
+from caretrace.client.wallet import organisation_key
+from caretrace.keys.keyfile import KeyFileMissingError, load_key_file
+from caretrace.keys.private_file import write_private
+from caretrace.protocol.block import CERTIFICATE, HEADER, RESULT, Validator, ValidatorSet
+from caretrace.protocol.epochs import (
+    EPOCHS_BYTES_MAX,
+    Epochs,
+    NewKeys,
+    ReopenedLink,
+    Reopening,
+    load_draft,
+    missing_signatures,
+)
+from caretrace.protocol.genesis import GENESIS_BYTES_MAX, Genesis, load_file
+from caretrace.protocol.signatures import sign as sign_bytes
+from cli.command import Answer, Noun, read_input
+from cli.commands.members.calls import officers_of
+from cli.founding.draft import tolerance
+from cli.home import Card, as_owner, home_option, load_appointed, load_card, load_genesis, note_appointed, running_pid
+from cli.layout import table
+from cli.options import FILE, FOLDER, allow_fewer, any_case, passphrase, reading
+from cli.passphrases import Passphrases
+from cli.session import home_of
+from node.config import Home
+
+# --- The file ---------------------------------------------------------------------------------------------------------
+
+
+_USUAL_FILE = Path("network.recovery")
+_HEED_S = 60.0
+_LOOK_S = 0.2
+
+
+class _Statement(msgspec.Struct):
+    statement: str
+    said: str = msgspec.field(name="is")
+    in_flight: list[str]
+
+
+class _Quorum(msgspec.Struct):
+    have: int
+    need: int
+
+
+class NodeStanding(msgspec.Struct, kw_only=True):
+    """The state of a node, as far as a reopening needs it."""
+
+    chain_id: str
+    epoch: int
+    height: int
+    member: str = ""
+    why_not: list[str] = []
+    recovery: _Statement | None = None
+    quorum: _Quorum | None = None
+
+    def lacks_vote_in(self, named: Reopening) -> bool:
+        """Return whether the node would be a validator with a key whose vote log it lost: then it cannot vote."""
+        stays = self.member in {each.name for each in named.validators.validators} - {each.name for each in named.keys}
+        return stays and any("only follows" in why for why in self.why_not)
+
+
+class ReopeningFile:
+    """A reopening with the chain of epochs that it builds on; both were verified."""
+
+    def __init__(self, epochs: Epochs, link: ReopenedLink, genesis: Genesis) -> None:
+        """Take a verified reopening."""
+        self.epochs = epochs
+        self.link = link
+        self.genesis = genesis
+
+    @property
+    def reopening(self) -> Reopening:
+        """The signed part."""
+        return self.link.recovery
+
+    @property
+    def statement(self) -> str:
+        """The digest that is signed. It identifies the reopening, also by telephone."""
+        return self.reopening.preimage()[-32:].hex()
+
+    @property
+    def ended(self) -> tuple[Validator, ...]:
+        """The validators of the epoch that ends; their organisations sign."""
+        return self.epochs.newest.validators
+
+    @property
+    def signed(self) -> list[str]:
+        """The members whose organisations have signed."""
+        return [self.ended[signer].name for signer in self.link.signers]
+
+    @property
+    def missing(self) -> int:
+        """How many more must sign."""
+        return missing_signatures(self.link, self.epochs.newest)
+
+    def with_signature(self, position: int, signature: bytes) -> "ReopeningFile":
+        """Return the reopening with one more signature, or with a replaced one."""
+        signatures = dict(zip(self.link.signers, self.link.signatures, strict=True)) | {position: signature}
+        signers = tuple(sorted(signatures))
+        link = replace(self.link, signers=signers, signatures=tuple(signatures[each] for each in signers))
+        return ReopeningFile(self.epochs, link, self.genesis)
+
+    def render(self) -> bytes:
+        """Write the file; with enough signatures it is also the chain of epochs for verifiers."""
+        return self.epochs.render_draft(self.link)
+
+    def fields(self) -> dict[str, Any]:
+        """Return the content as fields for a program."""
+        named = self.reopening
+        return {
+            "network": self.genesis.body.name,
+            "chain_id": named.chain_id.hex(),
+            "ends_epoch": named.epoch,
+            "height": named.height,
+            "block_hash": named.digest.hex(),
+            "statement": self.statement,
+            "validators": [validator.name for validator in named.validators.validators],
+            "new_keys": [keys.name for keys in named.keys],
+            "dropped": self.dropped,
+            "tolerance": tolerance(len(named.validators.validators), named.validators.engine),
+            "signed": self.signed,
+            "missing": self.missing,
+            "may_sign": [each.name for each in self.ended if each.name not in self.signed],
+        }
+
+    @property
+    def dropped(self) -> list[str]:
+        """The validators that become observers."""
+        after = {validator.name for validator in self.reopening.validators.validators}
+        return [each.name for each in self.ended if each.name not in after]
+
+    def words(self) -> str:
+        """Describe the effect to a person who is to sign."""
+        named, new = self.reopening, {keys.name: keys for keys in self.reopening.keys}
+        rows = [
+            [
+                validator.name,
+                "new keys, because its old ones are lost" if validator.name in new else "as before",
+                validator.node_key.hex()[:16],
+                ", ".join(new[validator.name].addresses) if validator.name in new else "as before",
+            ]
+            for validator in named.validators.validators
+        ]
+        lines = [
+            f"RECOVERY of the network {self.genesis.body.name} ({named.chain_id.hex()[:16]}..)",
+            "",
+            f"It ends epoch {named.epoch} with block {named.height} ({named.digest.hex()[:16]}..).",
+            f"It opens epoch {named.validators.epoch} with these validators:",
+            "",
+            table(["VALIDATOR", "KEYS", "NODE KEY", "ADDRESSES"], rows, ""),
+            "",
+            f"{tolerance(len(named.validators.validators), named.validators.engine)}.",
+            f"These validators become observers: {', '.join(self.dropped) or 'none'}.",
+            f"All blocks up to {named.height} stay, and nothing in them is lost.",
+            "Later blocks that only lost nodes had are dropped, with their receipts: send those transactions again.",
+            f"Signed by: {', '.join(self.signed) or 'nobody yet'}.",
+            f"{self.missing} more must sign." if self.missing else "Enough have signed.",
+            f"Statement {self.statement}",
+        ]
+        return "\n".join(lines)
+
+
+def _load_reopening(path: Path, genesis: Genesis) -> ReopeningFile:
+    """Read a reopening's file and verify all of it.
+
+    Raises:
+        EpochError: it is invalid, or belongs to another network.
+    """
+    epochs, link = load_draft(read_input(path, EPOCHS_BYTES_MAX), genesis)
+    return ReopeningFile(epochs, link, genesis)
+
+
+def _join_copies(files: Sequence[ReopeningFile]) -> ReopeningFile:
+    """Combine the signatures of copies of one reopening.
+
+    Raises:
+        CareTraceError: they are different reopenings.
+    """
+    first, *others = files
+    for other in others:
+        if other.statement != first.statement:
+            detail = f"these are two recoveries, {first.statement[:16]}.. and {other.statement[:16]}.."
+            raise CareTraceError("recovery.differs", detail, hint="let all sign copies of one file")
+        for signer, signature in zip(other.link.signers, other.link.signatures, strict=True):
+            first = first.with_signature(signer, signature)
+    return first
+
+
+def _standing_of(home: Home) -> NodeStanding | None:
+    """Ask a home's node for its state; None if it does not answer."""
+    try:
+        node: Node = Locator(None, home.path, None, None).connect(5.0, None)
+        return node.get("/v1/status", NodeStanding)
+    except CareTraceError:
+        return None
+
+
+def _bring_to_node(home: Home, file: ReopeningFile, is_heeded: Callable[[NodeStanding], bool]) -> NodeStanding | None:
+    """Copy a reopening into a home and wait until its running node has applied it; None if no node runs.
+
+    Raises:
+        CareTraceError: the node does not apply it in time.
+    """
+    with as_owner(home.path):
+        write_private(home.reopening_file, file.render(), replace=True)
+    return _await_node(home, is_heeded)
+
+
+def _await_node(home: Home, is_heeded: Callable[[NodeStanding], bool]) -> NodeStanding | None:
+    """Have a running node read its home again, and wait for the result.
+
+    Raises:
+        CareTraceError: there is no result in time.
+    """
+    pid = running_pid(home)
+    if pid is None:
+        return None
+    os.kill(pid, signal.SIGHUP)
+    deadline = time.monotonic() + _HEED_S
+    while time.monotonic() < deadline:
+        standing = _standing_of(home)
+        if standing is not None and is_heeded(standing):
+            return standing
+        time.sleep(_LOOK_S)
+    detail = f"the node in {home.path} has not applied the recovery in {_HEED_S:g} s"
+    raise CareTraceError(
+        "recovery.not_heeded", detail, exit_code=Exit.NOT_COMMITTED, hint="read its log, then run the command again"
+    )
+
+
+def warnings_of(standing: NodeStanding, named: Reopening) -> str:
+    """Warn if enough validators still vote, and as ``warning_of``; empty otherwise."""
+    found = [warning_without_vote(standing, named)]
+    if standing.quorum and standing.quorum.have >= standing.quorum.need:
+        found.append(
+            f"THE NETWORK STILL HAS A QUORUM: {standing.quorum.have} validators vote, and {standing.quorum.need} are "
+            "enough. Each signature takes one of these votes away. To change the members, vote: members propose."
+        )
+    return "\n".join(filter(None, found))
+
+
+def warning_without_vote(standing: NodeStanding, named: Reopening) -> str:
+    """Warn if a node would count as a validator without being able to vote; empty otherwise."""
+    if not standing.lacks_vote_in(named):
+        return ""
+    name, epoch = standing.member, named.validators.epoch
+    return (
+        f"{name} HAS NO VOTE in epoch {epoch} either: its node only follows until members rekey gives it new keys. "
+        f"If the others are too few without it, draft with --without {name}."
+    )
+
+
+def _answer_of(file: ReopeningFile, place: Path, after: str) -> Answer:
+    """Describe the reopening, its file, and the next step."""
+    return Answer(file.fields() | {"file": str(place)}, f"{file.words()}\n\nThe file is {place}; {after}")
+
+
+# --- caretrace members recover ----------------------------------------------------------------------------------------
+
+
+_genesis = click.option("--genesis", "genesis_file", metavar="FILE", type=FILE, help="Genesis file.  [the home's]")
+_IN_FLIGHT = (
+    "Pending when the quorum was lost, and not on the ledger; if a lost node told a client that they were committed, "
+    "hand them in again:"
+)
+_home = click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of your node.")
+
+
+class _Notes(msgspec.Struct):
+    """The reopening that an organisation's key has signed last, for each "chain_id/epoch"."""
+
+    signed: dict[str, str] = {}
+
+
+@click.group("recover", cls=Noun)
+def recover() -> None:
+    """Restart a network that has lost its quorum, in a new epoch."""
+
+
+@recover.command(
+    "sign",
+    example="caretrace members recover sign network.recovery --key north-organisation.key --home /var/lib/caretrace",
+)
+@click.argument("reopening_file", metavar="[FILE]", type=FILE, default=_USUAL_FILE)
+@click.option("--key", "key_file", metavar="FILE", type=FILE, required=True, help="Your organisation's key.")
+@_home
+@_genesis
+@click.option("--node-is-gone", is_flag=True, help="Your node is permanently lost, so it cannot vote any more.")
+@click.option(
+    "--instead",
+    is_flag=True,
+    help="Sign although this key has signed another recovery, if all copies of that one are destroyed.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask; you have read what you sign.")
+@passphrase
+def sign(
+    reopening_file: Path,
+    key_file: Path,
+    home: Path | None,
+    genesis_file: Path | None,
+    node_is_gone: bool,
+    instead: bool,
+    yes: bool,
+    passphrases: Passphrases,
+) -> Answer:
+    """Sign a reopening with your organisation's key, and stop your node from voting in the current epoch.
+
+    The command shows what the reopening changes, and asks for the network's name. Your node continues to follow, and
+    votes again in the next epoch.
+    """
+    place = home_of(home)
+    file = _load_reopening(reopening_file, _load_genesis(genesis_file, place))
+    key = organisation_key(key_file)
+    position = next((n for n, each in enumerate(file.ended) if each.organisation_key == key.did), None)
+    if position is None:
+        names = ", ".join(each.name for each in file.ended)
+        hint = "for a member with officers, only the key that was its first officer's in this epoch signs"
+        raise CareTraceError(
+            "recovery.no_signer", f"{key.name} is not one of the organisations that can sign: {names}", hint=hint
+        )
+    name = file.ended[position].name
+    notes_file = key_file.with_name(f"{key_file.name}.recoveries")
+    notes, slot = _load_notes(notes_file), f"{file.reopening.chain_id.hex()}/{file.reopening.epoch}"
+    if notes.signed.get(slot, file.statement) != file.statement and not instead:
+        detail = (
+            f"{name} has signed another recovery that ends epoch {file.reopening.epoch}: {notes.signed[slot][:16]}.."
+        )
+        hint = "two completed recoveries fork the ledger; if every copy of the first is destroyed, use --instead"
+        raise CareTraceError("recovery.signed_another", detail, exit_code=Exit.REFUSED, hint=hint)
+    standing = _standing_of(place)
+    if standing is not None and (warning := warnings_of(standing, file.reopening)):
+        click.echo(warning, err=True)
+    if not yes:
+        _confirm(file)
+    seed = passphrases.open(key.file, key.name)["organisation"]
+    is_lost = node_is_gone or any(keys.name == name for keys in file.reopening.keys)
+    in_flight = [] if is_lost else _seal(place, file, position)
+    write_private(notes_file, msgspec.json.encode(_Notes({**notes.signed, slot: file.statement})) + b"\n", replace=True)
+    signed = file.with_signature(position, sign_bytes(seed, file.reopening.preimage()))
+    write_private(reopening_file, signed.render(), replace=True)
+    after = "pass it on to the other organisations" if signed.missing else "each operator: members recover apply"
+    answer = _answer_of(signed, reopening_file, after)
+    told = f"\n\n{_IN_FLIGHT}\n{chr(10).join(in_flight)}" if in_flight else ""
+    return Answer(answer.fields | {"in_flight": in_flight}, answer.text + told)
+
+
+def _confirm(file: ReopeningFile) -> None:
+    if not sys.stdin.isatty():
+        raise usage_error("there is no terminal to ask for confirmation", "read it, then give --yes")
+    click.echo(f"{file.words()}\n", err=True)
+    wanted = file.genesis.body.name
+    if click.prompt(f"Type the network's name ({wanted}) to sign", err=True) != wanted:
+        raise CareTraceError("recovery.not_confirmed", "the name is different; nothing was signed")
+
+
+def _seal(home: Home, file: ReopeningFile, position: int) -> list[str]:
+    """Stop the organisation's node from voting in the epoch that ends, before the organisation signs.
+
+    Returns the ids of the transactions that the node had voted to commit, because a lost node may have committed them.
+
+    Raises:
+        CareTraceError: there is no such node, it does not run, or the reopening would drop a certified block of it.
+    """
+    mine = file.ended[position]
+    try:
+        is_here = load_key_file(home.key_file).public["node"] == mine.node_key
+    except KeyFileMissingError:
+        is_here = False
+    if not is_here:
+        detail = f"{home.path} is not the home of {mine.name}'s node, which must stop voting before you sign"
+        raise CareTraceError(
+            "recovery.node_needed", detail, hint="--home DIR; if the node is lost for good: --node-is-gone"
+        )
+    before = _standing_of(home)
+    if before is None:
+        hint = f"caretrace start {home_option(home.path)}; it needs no connection"
+        raise CareTraceError("recovery.node_not_running", f"{mine.name}'s node is not running", hint=hint)
+    _check_standing(before, file)
+    sealed = _bring_to_node(home, file, lambda standing: _holds(standing, file))
+    if sealed is None or sealed.height > file.reopening.height:
+        # The node has committed another block in the meantime. Nothing is signed yet, so it may vote again.
+        home.reopening_file.unlink()
+        _await_node(home, lambda standing: standing.recovery is None)
+    if sealed is None:
+        raise CareTraceError("recovery.node_not_running", f"{mine.name}'s node has stopped in the meantime")
+    _check_standing(sealed, file)
+    return sealed.recovery.in_flight if sealed.recovery is not None else []
+
+
+def _holds(standing: NodeStanding, file: ReopeningFile) -> bool:
+    return standing.recovery is not None and standing.recovery.statement == file.statement
+
+
+def _check_standing(standing: NodeStanding, file: ReopeningFile) -> None:
+    named = file.reopening
+    if standing.chain_id != named.chain_id.hex():
+        raise CareTraceError(
+            "network.other", "the node and the recovery belong to different networks", exit_code=Exit.UNVERIFIED
+        )
+    if standing.epoch > named.epoch:
+        detail = f"epoch {named.epoch} has already ended: the node is in epoch {standing.epoch}"
+        raise CareTraceError("recovery.epoch_over", detail, exit_code=Exit.REFUSED)
+    if standing.epoch == named.epoch and standing.height > named.height:
+        detail = f"it builds on block {named.height}, but the node has certified blocks up to {standing.height}"
+        hint = "draft it again on this node: caretrace members recover draft"
+        raise CareTraceError("recovery.stale_height", detail, exit_code=Exit.REFUSED, hint=hint)
+
+
+@recover.command(
+    "apply",
+    example="caretrace members recover apply network.recovery --home /var/lib/caretrace\n"
+    "caretrace members recover apply north.recovery south.recovery --home east --genesis genesis.json",
+)
+@click.argument("files", metavar="FILE...", nargs=-1, required=True, type=FILE)
+@_home
+@_genesis
+def apply(files: tuple[Path, ...], home: Path | None, genesis_file: Path | None) -> Answer:
+    """Combine the signed copies of a reopening, and start the next epoch on your node.
+
+    Nodes with their old keys also receive it from each other. A new home (init --rejoin) needs this command and the
+    genesis file, and then caretrace start.
+    """
+    place = home_of(home)
+    genesis = _load_genesis(genesis_file, place)
+    file = _join_copies([_load_reopening(path, genesis) for path in files])
+    if file.missing:
+        names = ", ".join(each for each in file.fields()["may_sign"])
+        detail = f"{file.missing} more organisations must sign; signed: {', '.join(file.signed) or 'none'}"
+        raise CareTraceError("recovery.too_few", detail, exit_code=Exit.REFUSED, hint=f"ask {names}")
+    standing = _standing_of(place)
+    if standing is not None and not (_holds(standing, file) and standing.epoch > file.reopening.epoch):
+        _check_standing(standing, file)
+    _make_ready(place, file, genesis_file)
+    now = _bring_to_node(place, file, lambda each: _holds(each, file) and not _is_waiting(each))
+    if now is not None and now.recovery is not None and now.recovery.said.startswith("refused"):
+        raise CareTraceError("recovery.refused", now.recovery.said, exit_code=Exit.REFUSED)
+    after = f"the node is in epoch {now.epoch}" if now else f"now: caretrace start {home_option(place.path)}"
+    answer = _answer_of(file, place.reopening_file, after)
+    return Answer(answer.fields | {"home": str(place.path), "epoch": now.epoch if now else None}, answer.text)
+
+
+def _is_waiting(standing: NodeStanding) -> bool:
+    return standing.recovery is not None and standing.recovery.said == "waits for signatures"
+
+
+def _make_ready(home: Home, file: ReopeningFile, genesis_file: Path | None) -> None:
+    """Note the keys that a reopening appoints, and copy genesis into a new home."""
+    keys = load_key_file(home.key_file)
+    config_name = load_card(home.card_file).name if home.card_file.exists() else None
+    for new in file.reopening.keys:
+        if new.name == config_name:
+            stated = {"node": new.node_key, "service": new.service_key, "encryption": new.encryption_key}
+            if dict(keys.public) != stated:
+                detail = f"{home.key_file} does not contain the keys that the recovery appoints for {new.name}"
+                raise CareTraceError(
+                    "member.keys_differ", detail, hint="use the home whose card is in the draft: --home"
+                )
+            if load_appointed(home) != stated:
+                note_appointed(home, stated)
+    if genesis_file is not None and not home.genesis_file.exists():
+        with as_owner(home.path):
+            write_private(home.genesis_file, genesis_file.read_bytes(), replace=False)
+
+
+def _load_genesis(path: Path | None, home: Home) -> Genesis:
+    if path is None:
+        return load_genesis(home)
+    return load_file(read_input(path, GENESIS_BYTES_MAX))
+
+
+def _load_notes(path: Path) -> _Notes:
+    try:
+        return msgspec.json.decode(path.read_bytes(), type=_Notes)
+    except FileNotFoundError:
+        return _Notes()
+    except msgspec.DecodeError as error:
+        raise CareTraceError("recovery.notes_damaged", f"{path} is damaged: {error}") from None
+
+
+# --- The draft --------------------------------------------------------------------------------------------------------
+
+
+class _Peer(msgspec.Struct):
+    name: str
+    connected: bool
+
+
+class _Standing(NodeStanding, kw_only=True):
+    peers: list[_Peer]
+
+
+class _Head(msgspec.Struct):
+    header: Hex
+    result: Hex
+    certificate: Hex | None
+
+
+@recover.command(
+    "draft",
+    example="caretrace members recover draft --without west --new-keys east/card.json --home /var/lib/caretrace",
+)
+@click.option(
+    "--without", "gone", metavar="NAME", type=any_case, multiple=True, help="A lost validator; it becomes an observer."
+)
+@click.option(
+    "--new-keys",
+    "cards",
+    metavar="CARD",
+    multiple=True,
+    type=FILE,
+    help="Card of a validator with new keys.",
+)
+@click.option(
+    "--keep", "kept", metavar="NAME", type=any_case, multiple=True, help="A validator that is offline but will return."
+)
+@allow_fewer
+@click.option("--out", metavar="FILE", type=FILE, default=_USUAL_FILE, show_default=True, help="Where to write it.")
+@reading
+def draft(
+    session: Session,
+    gone: tuple[str, ...],
+    cards: tuple[Path, ...],
+    kept: tuple[str, ...],
+    allow_fewer: bool,
+    out: Path,
+) -> Answer:
+    """Draft a reopening from the last certified block of a running node.
+
+    Use the node with the greatest height. Every validator stays unless you exclude it with --without, and keeps its
+    keys unless you give a new card (caretrace init --rejoin). Nothing changes yet: the organisations sign the file
+    first.
+    """
+    genesis, epochs = session.genesis, session.epochs
+    head = session.node.get("/v1/state/00", _Head, proof="true")
+    if head.certificate is None:
+        detail = "the network has no certified block yet, so there is nothing to recover"
+        raise CareTraceError("recovery.too_early", detail, hint="found the network again: caretrace found CARD...")
+    header, result = HEADER.decode(bytes.fromhex(head.header)), RESULT.decode(bytes.fromhex(head.result))
+    new = {card.name: card for card in map(load_card, cards)}
+    ended = epochs.newest
+    after = _next_set(ended, gone, new)
+    for each in (each for each in ended.validators if each.name in new):
+        _check_card(session, new[each.name], each)
+    named = Reopening(
+        chain_id=genesis.chain_id,
+        epoch=ended.epoch,
+        height=header.height,
+        digest=header.digest(),
+        result=result.digest(),
+        validators=after,
+        keys=tuple(_new_keys(new[name]) for name in sorted(new)),
+        allow_fewer=allow_fewer,
+    )
+    standing = session.node.get("/v1/status", _Standing)
+    _check_reached(standing, named, kept)
+    least = genesis.parameters.validators_min
+    if len(after.validators) < least and not allow_fewer:
+        count = len(after.validators)
+        detail = f"{count} validators would be left, but this network requires {least}"
+        hint = f"--allow-fewer-than-four; of {tolerance(count, after.engine)}"
+        raise CareTraceError("network.too_few_validators", detail, hint=hint)
+    link = ReopenedLink(header, result, CERTIFICATE.decode(bytes.fromhex(head.certificate)), named, (), ())
+    epochs.check_draft(link)
+    file = ReopeningFile(epochs, link, genesis)
+    try:
+        write_private(out, file.render(), replace=False)
+    except FileExistsError:
+        raise CareTraceError("recovery.exists", f"{out} exists", hint="sign it, remove it, or --out FILE") from None
+    after_words = (
+        f"{file.missing} of {', '.join(each.name for each in file.ended)} sign: caretrace members recover sign"
+    )
+    answer = _answer_of(file, out, after_words)
+    if warning := warnings_of(standing, named):
+        return Answer(answer.fields | {"warning": warning}, f"{answer.text}\n\n{warning}")
+    return answer
+
+
+def _next_set(ended: ValidatorSet, gone: Sequence[str], new: dict[str, Card]) -> ValidatorSet:
+    names = [each.name for each in ended.validators]
+    for name in [*gone, *new]:
+        if name not in names:
+            raise usage_error(f"{name} is not a validator in epoch {ended.epoch}: {', '.join(names)}")
+        if name in gone and name in new:
+            raise usage_error(f"{name} cannot have both --without and --new-keys")
+    after = []
+    for each in ended.validators:
+        card = new.get(each.name)
+        if each.name not in gone:
+            node_key = bytes.fromhex(card.node_key) if card else each.node_key
+            after.append(Validator(each.name, each.organisation_key, node_key))
+    if not after:
+        raise usage_error("at least one validator must remain")
+    return ValidatorSet(ended.epoch + 1, ended.engine, tuple(after))
+
+
+def _check_card(session: Session, card: Card, validator: Validator) -> None:
+    key = bytes.fromhex(card.organisation_key)
+    if key != validator.organisation_key and key not in officers_of(session, card.name).current.keys:
+        detail = f"the card of {card.name} has another organisation key than the ledger"
+        hint = f"make the home with its own key, or an officer's: caretrace init --name {card.name} --rejoin FILE"
+        raise CareTraceError("recovery.other_organisation", detail, hint=hint)
+
+
+def _check_reached(standing: _Standing, named: Reopening, kept: Sequence[str]) -> None:
+    reached = {standing.member, *(peer.name for peer in standing.peers if peer.connected)}
+    names, new = [each.name for each in named.validators.validators], {each.name for each in named.keys}
+    away = [name for name in names if name not in reached and name not in new and name not in kept]
+    if away:
+        detail = f"{standing.member} cannot reach {', '.join(away)}, which would have to vote"
+        hint = f"--without {away[0]}, or --new-keys with its new card, or --keep {away[0]} if it will come back"
+        raise CareTraceError("recovery.not_reached", detail, hint=hint)
+    there = sum(name in reached or name in new for name in names) - standing.lacks_vote_in(named)
+    needed = named.validators.quorum
+    if there < needed:
+        detail = f"{needed} of {len(names)} validators must agree, but only {there} would be available"
+        hint = warning_without_vote(standing, named) or "leave out lost validators: --without NAME"
+        raise CareTraceError("recovery.no_quorum", detail, hint=hint)
+
+
+def _new_keys(card: Card) -> NewKeys:
+    member = card.member()
+    return NewKeys(card.name, member.node_key, member.service_key, member.encryption_key, member.addresses)

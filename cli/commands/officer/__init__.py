@@ -1,0 +1,1 @@
+"""``caretrace officer``. Begin in ``officer.py``."""

@@ -1,0 +1,640 @@
+"""``caretrace officer``: a privacy officer's complaints, unusual accesses, signed reviews, and breaches."""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
+from typing import Any, get_args
+
+import click
+
+from caretrace.answers import officer as answers
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import Json
+from caretrace.client.lookup import ask, find_did
+from caretrace.client.session import Session
+from caretrace.client.trail import between
+from caretrace.operations import officer as operations
+from caretrace.operations.officer import LISTED_MAX, Verdict
+from caretrace.operations.operation import A, Operation
+from cli.command import Answer, Noun
+from cli.layout import facts, table
+from cli.local_time import Zone, hospital_zone, local_time, with_local_times
+from cli.options import concerned, reading, user_name, with_options
+from cli.own_log import answer_list, delivered_days, fetch_list
+from cli.times import SINCE, UP_TO
+from cli.trail_forms import as_csv, as_spreadsheet, settle
+from node.access_log.lines import with_marks
+from node.access_log.officer_rules import OFFICER
+from node.fhir.people import number_to_show, plain_words
+
+_GAPS = {
+    "no-staff": "address, colleague, oneself: no table of staff was imported",
+    "staff-unknown": "address, oneself: the user is not in the table of staff",
+    "staff-address": "address: the table of staff has none for the user",
+    "birth-date": "oneself: a birth date is missing",
+    "patient-unknown": "surname, address, colleague, oneself: the patient's name is not known",
+    "patient-address": "address: the patient's is not known",
+    "no-encounters": "treatment: no table of encounters was imported",
+    "staff-department": "treatment: the user's department is not known",
+    "encounters-old": "treatment, in part: the look is newer than the table of encounters",
+    "forgotten": "anything: the log has forgotten the patient",
+}
+_PROBLEMS = {
+    "signature": "its signature does not fit",
+    "chain": "the review before it was changed or removed",
+    "verdict": "a verdict was changed or removed",
+}
+_REASONS = {
+    "oneself": "own file",
+    "address": "same address",
+    "street": "same street",
+    "surname": "same surname",
+    "team": "colleague of the same department",
+    "colleague": "colleague",
+    "no-treatment": "no treatment, unlike their peers' looks",
+    "night": "at night, unlike their peers",
+    "long": "far more accesses than in their peers' looks",
+    "unlisted": "not in the table of staff",
+}
+_ZONE = "caretrace.officer.zone"
+_VISIT = ("DAY", "WHO", "PATIENT", "ACCESSES", "DATA")
+_AFFECTED = (
+    "name",
+    "birth_date",
+    "address",
+    "numbers",
+    "did",
+    "first",
+    "last",
+    "accesses",
+    "kinds",
+    "acts",
+    "explained",
+)
+
+
+def _options(*options: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    return lambda function: with_options(function, *options)
+
+
+_by = click.option("--by", metavar="NAME", default="", help="Your name, for the notes.  [your login name]")
+_form = click.option(
+    "--format",
+    "form",
+    type=click.Choice(["table", "json", "csv", "excel"]),
+    default="table",
+    show_default=True,
+    help="Output: csv for programs, excel for spreadsheets.",
+)
+_limit = click.option(
+    "--limit", type=click.IntRange(1, LISTED_MAX), default=200, show_default=True, help="Rows at most."
+)
+_until = click.option("--until", "until_s", type=UP_TO, help="Up to this time; a day includes its end.  [now]")
+
+
+def _from(default: str) -> Callable[[Any], Any]:
+    told = f"From this time on; 7d is a week ago.{f'  [{default}]' if default else ''}"
+    return click.option("--from", "from_s", type=SINCE, required=not default, help=told)
+
+
+# The lines of some weeks take longer than most requests.
+_SLOW = {name: {"timeout_s": 600.0} for name in ("cases", "unusual", "review", "breach", "mistake")}
+
+
+@click.group(
+    cls=Noun,
+    context_settings={"default_map": _SLOW},
+    elsewhere={"import": "cli.commands.officer.table_import:import_table"},
+)
+def officer() -> None:
+    """For privacy officers: cases, complaints, reviews, breaches. The node notes each look."""
+
+
+def _zone() -> Zone:
+    zone: Zone = click.get_current_context().meta[_ZONE]
+    return zone
+
+
+def _ask(
+    session: Session,
+    operation: Operation[Any, A],
+    by: str,
+    from_s: int | None = None,
+    until_s: int | None = None,
+    **more: Any,
+) -> tuple[A, Json]:
+    click.get_current_context().meta[_ZONE] = hospital_zone(session)
+    period = {"from_ms": from_s and from_s * 1000, "until_ms": until_s and until_s * 1000 + 1000}
+    given = {key: value for key, value in period.items() if value is not None}
+    return ask(session, operation, operation.question(**given, **more, by=by or user_name()))
+
+
+@officer.command(example="caretrace officer find Weiss --node north\ncaretrace officer find B-2026-17 --node north")
+@click.argument("words", metavar="NUMBER|NAME|COMPLAINT", nargs=-1, required=True)
+@click.option("--born", default="", metavar="DATE", help="Only patients of this name who were born on this day.")
+@_options(_by, reading)
+def find(session: Session, words: Sequence[str], born: str, by: str) -> Answer:
+    """Find patients by hospital number, name, or the number of a complaint. They need no key.
+
+    The number that a patient's page shows for an access through CareTrace finds them too.
+    """
+    found, fields = _ask(session, operations.PATIENTS, by, text=" ".join(words), birth_date=born)
+    rows = [
+        [each.name, each.birth_date, each.numbers, each.did, [one.number for one in each.complaints or ()]]
+        for each in found.patients
+    ]
+    text = table(("NAME", "BORN", "NUMBERS", "DID", "COMPLAINTS"), rows, "nobody found")
+    return Answer(fields, text, "there are more: add the given name, or --born" * found.more)
+
+
+def _one_patient(session: Session, text: str, by: str) -> tuple[answers.KnownPatient, Json]:
+    matches, fields = _ask(session, operations.PATIENTS, by, text=text)
+    found = matches.patients
+    if not found:
+        raise CareTraceError(
+            "patient.not_found", f"no patient has the number, name or complaint {text!r}", exit_code=Exit.NOT_FOUND
+        )
+    if len(found) > 1:
+        choices = "; ".join(f"{each.id} ({each.name or 'no name'}, {each.birth_date})" for each in found[:10])
+        raise usage_error(f"{text!r} fits several patients", f"give one of these: {choices}")
+    return found[0], fields["patients"][0]
+
+
+def _about(patient: answers.KnownPatient) -> str:
+    complaints = [
+        ("complaint", f"{each.number}, noted {_day(each.time)} by {each.by}. {each.note}".strip())
+        for each in patient.complaints or ()
+    ]
+    return facts([("patient", patient.name), ("born", patient.birth_date), ("numbers", patient.numbers), *complaints])
+
+
+@officer.command(example="caretrace officer complaint B-2026-17 4712 --note 'suspects a neighbour' --node north")
+@click.argument("number")
+@click.argument("patient")
+@click.option("--note", default="", help="What the complaint is about.")
+@click.option("--replace", "replaces", is_flag=True, help="The number was noted for the wrong patient: move it.")
+@click.option("--answered/--open", default=None, help="Take it out of the inbox, or put it back.")
+@_options(_by, reading)
+def complaint(session: Session, number: str, patient: str, note: str, by: str, **flags: bool | None) -> Answer:
+    """Note the NUMBER of a complaint for a PATIENT, given by hospital number or name. It then finds the patient."""
+    whose = _one_patient(session, patient, by)[0].id
+    noted, fields = _ask(
+        session,
+        operations.COMPLAINT,
+        by,
+        number=number,
+        patient=whose,
+        note=note,
+        replace=flags["replaces"],
+        answered=flags["answered"],
+    )
+    return Answer(fields, _about(noted))
+
+
+@officer.command(example="caretrace officer complaints --node north")
+@_options(_limit, _by, reading)
+def complaints(session: Session, **asked: Any) -> Answer:
+    """List the complaints that are not answered yet, the oldest first. An answer is due after four weeks."""
+    found, fields = _ask(session, operations.COMPLAINTS, **asked)
+    rows = [[each.number, _patient(each.patient), _day(each.due), each.note] for each in found.complaints]
+    text = table(("COMPLAINT", "PATIENT", "DUE", "NOTE"), rows, "no complaint is open")
+    return Answer(fields, text, _cut(len(rows), found.total))
+
+
+@officer.command(example="caretrace officer patient B-2026-17 --for-patient --unfold --node north")
+@click.argument("words", metavar="NUMBER|NAME|COMPLAINT", nargs=-1, required=True)
+@click.option("--line", default="", metavar="NUMBER", help="Only the access with this number on the patient's page.")
+@click.option("--unfold", is_flag=True, help="Show each access, also those of programs and ward lists.")
+@click.option(
+    "--for-patient", is_flag=True, help="To hand out: no complaints, and names of staff only as log_names says."
+)
+@_options(_from("the beginning"), _until, _form, _by, reading, concerned)
+def patient(session: Session, words: Sequence[str], form: str, by: str, **flags: Any) -> Answer:
+    """Show who has looked at a patient's data, in this hospital's systems and through CareTrace; newest first."""
+    found, fields = _one_patient(session, " ".join(words), by)
+    if flags["for_patient"]:
+        found.complaints = fields["complaints"] = []
+    whose = {
+        "patient" if found.did else "number": found.id,
+        "for_patient": flags["for_patient"],
+        "by": by or user_name(),
+    }
+    query = between(flags["from_s"], flags["until_s"])
+    whole, line = fetch_list(session, f"{OFFICER}/looks", query | whose), "".join(flags["line"].lower().split())
+    whole.entries = [
+        each for each in with_marks(whole.entries) if (each.get("line") or each["transaction"]).startswith(line)
+    ]
+    listed = answer_list(session, whole, form, is_unfolded=flags["unfold"] or bool(line))
+    if line:
+        listed = replace(listed, note=f"{listed.note}\nThis lists only accesses with the number {line}.".strip())
+    text = f"{_about(found)}\n\n{listed.text}" if form == "table" else listed.text
+    return replace(listed, fields=listed.fields | {"patient": fields}, text=text)
+
+
+def _accounts(session: Session, people: Iterable[str], by: str) -> list[str]:
+    """Return the keys of the accounts that each text means. Namesakes must be told apart."""
+    keys = []
+    for text in people:
+        found = _ask(session, operations.ACCOUNTS, by, text=text)[0].accounts or _in_wallet(session, text, by)
+        names = {frozenset(plain_words(each.name)) for each in found}
+        if len(names) > 1 or len({each.source for each in found}) < len(found):
+            choices = "; ".join(f"{each.key} ({each.name or 'no name'})" for each in found[:10])
+            raise usage_error(f"{text!r} fits several people", f"give one or more of these: {choices}")
+        keys += [each.key for each in found]
+    return keys
+
+
+def _in_wallet(session: Session, text: str, by: str) -> list[answers.StaffAccount]:
+    try:
+        found = _ask(session, operations.ACCOUNTS, by, text=find_did(session, text))[0].accounts
+    except CareTraceError:
+        found = []  # It is no name in the wallet either, which the error below says.
+    if not found:
+        detail = f"neither the access log, the staff list nor the wallet knows a member of staff {text!r}"
+        raise CareTraceError("account.not_found", detail, exit_code=Exit.NOT_FOUND)
+    return found
+
+
+def _who(account: answers.StaffAccount) -> str:
+    return f"{account.name} ({account.key})" if account.name else account.key
+
+
+def _name(account: answers.StaffAccount) -> str:
+    return f"{account.name or account.id} in {account.source}"
+
+
+def _patient(patient: answers.KnownPatient) -> str:
+    number = number_to_show(patient.numbers).rpartition("|")[2] if patient.numbers else patient.did
+    return ", ".join(filter(None, (patient.name, number))) or "a forgotten patient"
+
+
+def _time(text: str | None) -> str:
+    if not text:
+        return "now"
+    day, clock, zone = local_time(text, _zone()).split(" ", 2)
+    return f"{day} {clock[:5]} {zone}"
+
+
+def _day(text: str | None) -> str:
+    return _time(text)[:10]
+
+
+def _scope(scope: answers.ListScope) -> str:
+    period = f"from {_time(scope.from_)} to {_time(scope.until or scope.listed or None)}"
+    begin = period if scope.after_seal is None else f"after seal {scope.after_seal}"
+    return begin if scope.seal is None else f"{begin}, up to seal {scope.seal}"
+
+
+def _visit(visit: answers.PatientVisit) -> list[object]:
+    count = f"{visit.count} ({visit.failed} failed)" if visit.failed else visit.count
+    return [_day(visit.first), _name(visit.account), _patient(visit.patient), count, visit.kinds]
+
+
+def _flat(row: Json) -> Json:
+    """Return a row with one text in each cell."""
+    flat: Json = {}
+    for name, value in row.items():
+        if isinstance(value, dict):
+            flat |= {f"{name}_{inner}": each for inner, each in _flat(value).items()}
+        else:
+            flat[name] = "; ".join(value) if isinstance(value, list) else value
+    return flat
+
+
+def _in_form(
+    fields: Json, form: str, rows: Sequence[Json], parts: Iterable[str], note: str, first: Sequence[str] = ()
+) -> Answer:
+    """Answer with ``parts`` for people, or with the rows as a table for programs or spreadsheets."""
+    settle(form)
+    flat = with_local_times(map(_flat, rows), _zone())
+    if form == "csv":
+        return Answer(fields, as_csv(flat, first), note)
+    if form == "excel":
+        return Answer(fields, note=note, data=as_spreadsheet(flat, first))
+    return Answer(fields, "\n\n".join(filter(None, (*parts, note))))
+
+
+def _cut(shown: int, total: int) -> str:
+    return f"This shows {shown} of {total}. Raise --limit, or choose a shorter period." if shown < total else ""
+
+
+@officer.command(example="caretrace officer person 'Nora Berg' --from 7d --node north")
+@click.argument("people", metavar="WHO...", nargs=-1, required=True)
+@_options(_from("30 days ago"), _until, _limit, _form, _by, reading)
+def person(session: Session, people: Sequence[str], form: str, **asked: Any) -> Answer:
+    """Show what somebody has looked at in the hospital's systems and read through CareTrace, and their searches.
+
+    WHO is a name, an id in the log, or a DID. Accounts with the same name in other systems are included; ID@SOURCE
+    means only that one.
+    """
+    found, fields = _ask(session, operations.PERSON, accounts=_accounts(session, people, asked["by"]), **asked)
+    searches = [
+        [_time(each.time), each.typed, each.everywhere, "; ".join(map(_patient, each.found)) or "nobody"]
+        for each in found.searches
+    ]
+    parts = [
+        facts([*(("account", _who(each)) for each in found.accounts), ("period", _scope(found.scope))]),
+        table((*_VISIT, "ACTS"), ([*_visit(each), each.acts] for each in found.visits), "No access is listed."),
+        table(("SEARCHED", "TYPED", "EMERGENCY", "FOUND"), searches, "No search for a patient is noted."),
+        _cut(len(searches), found.searches_total),
+        f"{found.searches_damaged} notes of searches are damaged." * bool(found.searches_damaged),
+    ]
+    return _in_form(fields, form, fields["visits"], parts, _cut(len(found.visits), found.total))
+
+
+@officer.command(example="caretrace officer unusual --node north\ncaretrace officer unusual --from 1d --node north")
+@_options(_from("the last review; at first, 7 days ago"), _until, _limit, _form, _by, reading)
+def unusual(session: Session, form: str, **asked: Any) -> Answer:
+    """List the looks in the hospital's own systems that no treatment explains, the most unusual first.
+
+    A look is what one person did with one patient's data on one day. It is listed for the same surname, address or
+    street, a colleague, oneself, or no treatment. Programs and ward lists are left out. The answer says which checks
+    could not run, because caretrace officer import has not brought the data.
+    """
+    found, fields = _ask(session, operations.UNUSUAL, **asked)
+    counts = {"looks": found.visits, "explained by a treatment": found.explained, "unusual": found.unusual}
+    rows = [[each.look, each.reasons, *_visit(each), each.verdict] for each in found.looks]
+    parts = [
+        facts(
+            [
+                ("list", found.list_id),
+                ("lines", _scope(found.scope)),
+                *counts.items(),
+                ("why", found.reasons or None),
+            ]
+        ),
+        table(("LOOK", "WHY", *_VISIT, "VERDICT"), rows, "The checks that ran have found nothing."),
+    ]
+    note = "\n".join([*_gaps(found.gaps), _cut(len(rows), found.unusual)]).strip()
+    return _in_form(fields, form, fields["looks"], parts, note)
+
+
+@officer.command(example="caretrace officer cases --node north\ncaretrace officer cases c3fa9c01b2 --node north")
+@click.argument("case", default="", metavar="[CASE]")
+@click.option("--looks", type=click.IntRange(1, LISTED_MAX), help="Looks of each case at most.  [20; of one CASE, all]")
+@_options(_from("the last review; at first, 7 days ago"), _until, _limit, _by, reading)
+def cases(session: Session, case: str, looks: int | None, **asked: Any) -> Answer:
+    """List suspicious accesses in the hospital's own systems as cases, the most serious first. A CASE shows its looks.
+
+    A case is one person's looks at relatives, neighbours or far more patients than their peers, or the looks at a
+    colleague or of many people at one patient. Give verdicts with caretrace officer review.
+    """
+    found, fields = _ask(session, operations.CASES, case=case, looks=looks or (LISTED_MAX if case else 20), **asked)
+    counts: Json = {"looks": found.visits, "explained by a treatment": found.explained}
+    counts |= {f"explained by the work of {each.department}": each.looks for each in found.services}
+    counts |= {"cases": f"{found.total}, of which {found.open} are open"}
+    rows = [
+        [each.case, _subject(each), _why(each), f"{each.open} of {each.total}", _day(each.due)] for each in found.cases
+    ]
+    of_case = [
+        [each.look, _time(each.first), *_visit(each)[1:4], _stays(each), each.reasons, each.verdict]
+        for each in (found.cases[0].looks if case else ())
+    ]
+    parts = [
+        facts([("list", found.list_id), ("lines", _scope(found.scope)), *counts.items()]),
+        table(("CASE", "ABOUT", "WHY", "OPEN LOOKS", "DUE"), rows, "The checks that ran have found nothing."),
+        table(("LOOK", "TIME", *_VISIT[1:4], "STAYS", "WHY", "VERDICT"), of_case, ""),
+        "\n".join(
+            [
+                *map(delivered_days, found.coverage),
+                *_gaps(found.gaps),
+                "" if case else _cut(len(rows), found.total),
+            ]
+        ).strip(),
+    ]
+    return Answer(fields, "\n\n".join(filter(None, parts)))
+
+
+def _subject(case: answers.OfficerCase) -> str:
+    first = case.looks[0]
+    who = f"{first.account.name or first.account.id} ({first.department})"
+    whom = _patient(first.patient) if case.patients == 1 else f"{case.patients} patients"
+    return f"{who if case.people == 1 else str(case.people) + ' people'} looked at {whom}"
+
+
+def _why(case: answers.OfficerCase) -> str:
+    numbers = {
+        "many-patients": f"{case.count} such patients, and their peers have {case.usual}",
+        "many-people": f"{case.count} such people, and other patients have {case.usual}",
+    }
+    return "; ".join(filter(None, [*(_REASONS.get(each, each) for each in case.reasons), numbers.get(case.kind)]))
+
+
+def _stays(look: answers.CaseLook) -> list[str]:
+    return [f"{each.department or each.staff} {_day(each.start)} to {_day(each.end)}" for each in look.stays]
+
+
+def _gaps(gaps: dict[str, int]) -> Iterator[str]:
+    return (f"Not checked for {count} of the looks: {_GAPS.get(gap, gap)}." for gap, count in gaps.items())
+
+
+def _verdict(name: str, text: str) -> Callable[[Any], Any]:
+    return click.option(f"--{name}", type=(str, str), multiple=True, metavar="LOOK REASON", help=text)
+
+
+@officer.command(
+    example="caretrace officer review --unjustified 3fa9c01b2e 'her neighbour; no task' --by 'Ruth Meier' --node north"
+)
+@_verdict("justified", "The look was justified, and why.")
+@_verdict("unjustified", "The look was not justified, and why.")
+@_verdict("unclear", "The look was examined without a result, and what is still open.")
+@click.option("--note", default="", help="A note on the whole review. Name no patient: it cannot be removed.")
+@click.option("--list", "list_id", default="", metavar="ID", help="The list that you have reviewed.  [your newest]")
+@click.option("--keep-open", is_flag=True, help="Sign only these verdicts. The next list still has the other looks.")
+@_options(_by, reading)
+def review(
+    session: Session, note: str, list_id: str, keep_open: bool, by: str, **verdicts: Sequence[tuple[str, str]]
+) -> Answer:
+    """Sign that you have reviewed a list of cases or unusual accesses, with a verdict for each that you have examined.
+
+    LOOK may be a case: the verdict then covers all its looks. A review cannot be changed. A later one may give a look
+    another verdict. The next list begins where this one ended, unless you had chosen its period.
+    """
+    findings = [operations.Judgement(look, name, why) for name in get_args(Verdict) for look, why in verdicts[name]]
+    signed, fields = _ask(
+        session, operations.REVIEW, by, list_id=list_id, note=note, keep_open=keep_open, findings=findings
+    )
+    return Answer(fields, _review(signed), "Keep the digest outside this node, for example on the printout.")
+
+
+def _review(review: answers.SignedReview) -> str:
+    checked = [("CHANGED", [_PROBLEMS[each] for each in review.problems] or None), ("digest", review.digest)]
+    if review.number is None or not (review.officer and review.scope):
+        return facts([("review", f"of {_time(review.time)}: it cannot be read"), *checked])
+    who = review.officer
+    about = [
+        ("review", f"{review.number}, signed {_time(review.time)}"),
+        ("by", f"{who.name} ({'logged in at the hospital' if who.logged_in else 'as stated at the node'})"),
+        ("reviewed", _scope(review.scope)),
+        ("looks", f"{review.listed} unusual, {len(review.findings) + (review.forgotten or 0)} examined"),
+        ("deleted", f"{review.forgotten} verdicts about forgotten patients" if review.forgotten else None),
+        ("note", review.note or None),
+        ("ledger", "no seal has it yet" if review.sealed_in is None else f"in seal {review.sealed_in}"),
+    ]
+    rows = [
+        [
+            each.look,
+            _day(each.first),
+            _name(each.account),
+            _patient(each.patient),
+            each.verdict,
+            each.reason,
+        ]
+        for each in review.findings
+    ]
+    verdicts = table(("LOOK", *_VISIT[:3], "VERDICT", "REASON"), rows, "")
+    return "\n".join([facts([*about, *checked]), *_gaps(review.gaps or {}), verdicts]).strip()
+
+
+@officer.command(example="caretrace officer reviews --node north")
+@_options(_limit, _by, reading)
+def reviews(session: Session, **asked: Any) -> Answer:
+    """Check all signed reviews, and show them, the newest first. Exit code 6 if one was changed, added or removed.
+
+    From protocol version 3 on, the next seal puts each review on the ledger. Before that, only its digest on your
+    printout shows if the newest review was removed, or replaced by somebody with the node's keys.
+    """
+    found, fields = _ask(session, operations.REVIEWS, **asked)
+    if found.is_intact:
+        result = f"Reviews checked: {found.total}. They match their signatures, each other, and their seals."
+    else:
+        result = f"The reviews are NOT as they were signed. {found.mismatch or 'See CHANGED above.'}"
+    lost = "The log has lost seals, as after a restore. Reviews in them are missing." * found.lost_seals
+    text = "\n\n".join(filter(None, [*map(_review, found.reviews), result, lost]))
+    return Answer(fields, text, exit_code=Exit.OK if found.is_intact else Exit.UNVERIFIED)
+
+
+@officer.command(
+    example="caretrace officer breach 'Nora Berg' --from 90d --noticed 2h --node north\n"
+    "caretrace officer breach nberg@ehr --from 90d --noticed 2h --format excel --node north > affected.csv"
+)
+@click.argument("people", metavar="WHO...", nargs=-1, required=True)
+@click.option(
+    "--noticed", "noticed_s", type=SINCE, required=True, help="When the hospital learned of it; 2h is two hours ago."
+)
+@_options(_from(""), _until, _form, _by, reading)
+def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, **asked: Any) -> Answer:
+    """List whose data some people or programs have reached in a period, for the notice of a breach within 72 hours.
+
+    WHO is as for caretrace officer person. The formats csv and excel have one row for each patient, with the address.
+    """
+    found, fields = _ask(
+        session,
+        operations.BREACH,
+        accounts=_accounts(session, people, asked["by"]),
+        noticed_ms=noticed_s * 1000,
+        **asked,
+    )
+    patients = found.patients
+    about = [
+        *(("hospital", found.hospital), ("contact", found.contact), ("made", _time(found.time))),
+        ("noticed", _time(found.noticed)),
+        (
+            "notice due",
+            f"{_time(found.deadline)}{': OVERDUE, so give the reasons for the delay' * found.is_overdue}",
+        ),
+        *(("account", _who(each)) for each in found.accounts),
+        ("period", _scope(found.scope)),
+        ("patients", f"{len(patients)}, of whom {sum(not each.name for each in patients)} have no known name"),
+        ("accesses", f"{found.accesses}, and {found.failed} failed attempts"),
+    ]
+    rows = [
+        [
+            each.name,
+            each.birth_date,
+            each.numbers or each.did or "forgotten",
+            _day(each.first),
+            _day(each.last),
+            *(each.accesses, each.kinds, each.explained),
+        ]
+        for each in patients
+    ]
+    parts = [
+        facts(about),
+        table(("KIND OF DATA", "PATIENTS"), ([each.kind, each.patients] for each in found.kinds), ""),
+        table(
+            ("NAME", "BORN", "NUMBERS", "FIRST", "LAST", "ACCESSES", "DATA", "TREATED"), rows, "No patient is listed."
+        ),
+    ]
+    sources = (
+        f"{each.name} (from {_time(each.since)}, last delivery {_time(each.delivered)})" for each in found.sources
+    )
+    note = f"Covered: these accounts in {', '.join(['CareTrace', *sources])}. Other accesses are not listed."
+    note = "\n".join([note, *map(delivered_days, found.coverage)])
+    return _in_form(
+        fields, form, [{name: each[name] for name in _AFFECTED} for each in fields["patients"]], parts, note, _AFFECTED
+    )
+
+
+@officer.command(example="caretrace officer deliveries --from 90d --node north")
+@_options(_from("30 days ago"), _until, _limit, _by, reading)
+def deliveries(session: Session, **asked: Any) -> Answer:
+    """List the files that were imported into the access log, and name the days that a source has not delivered."""
+    found, fields = _ask(session, operations.DELIVERIES, **asked)
+    rows = [
+        [
+            *(each.delivery, each.source, each.file),
+            _time(each.time),
+            each.first and f"{_day(each.first)} to {_day(each.last)}",
+            each.lines,
+            each.is_mistaken,
+        ]
+        for each in found.deliveries
+    ]
+    text = table(("DELIVERY", "SOURCE", "FILE", "IMPORTED", "DAYS", "NEW LINES", "MISTAKEN"), rows, "no file is listed")
+    return Answer(fields, "\n".join([text, "", *map(delivered_days, found.coverage)]), _cut(len(rows), found.total))
+
+
+@officer.command(
+    example="caretrace officer mistake --delivery 3fa9c01b2e77 --reason 'The export mixed up users' --node north\n"
+    "caretrace officer mistake --patient 4712 --line 9c01b2e773fa --reason 'Shared login' --node north"
+)
+@click.option("--delivery", default="", metavar="ID", help="A file, as caretrace officer deliveries lists it.")
+@click.option("--patient", "whose", default="", metavar="NUMBER|NAME", help="The patient of --line.")
+@click.option("--line", default="", metavar="NUMBER", help="One line, as caretrace officer patient --unfold lists it.")
+@click.option("--reason", required=True, help="Why it is mistaken. Each patient concerned reads this, so name nobody.")
+@_options(_by, reading)
+def mistake(session: Session, delivery: str, whose: str, line: str, reason: str, by: str) -> Answer:
+    """Mark a line of the access log, or the lines of a delivery, as mistaken. A mark cannot be removed.
+
+    Patients still see the line, with the mark and its reason. The officer's lists of cases, people and breaches leave
+    it out. Lines that another delivery has too are not marked with a delivery.
+    """
+    if bool(delivery) == bool(line) or bool(line) != bool(whose):
+        raise usage_error("give either --delivery, or --patient and --line", "caretrace officer deliveries lists files")
+    patient = _one_patient(session, whose, by)[0].id if whose else ""
+    done, fields = _ask(
+        session, operations.MISTAKE, by, delivery=delivery, patient=patient, line="".join(line.split()), reason=reason
+    )
+    own = f"{done.own} lines are your own looks, and were not marked: ask a deputy" * bool(done.own)
+    return Answer(fields, f"Lines marked as mistaken: {done.marked}. The next seal covers the marks.", own)
+
+
+@officer.command(example="caretrace officer notes --from 7d --node north")
+@_options(_from("30 days ago"), _until, _limit, _by, reading)
+def notes(session: Session, **asked: Any) -> Answer:
+    """List what the privacy officers have looked at, the newest first."""
+    found, fields = _ask(session, operations.NOTES, **asked)
+    rows = [
+        [
+            _time(each.time),
+            each.officer.name,
+            each.officer.logged_in,
+            each.act,
+            "; ".join([*map(_patient, each.patients), *each.accounts]),
+        ]
+        for each in found.notes
+    ]
+    text = table(("TIME", "WHO", "LOGGED IN", "LIST", "ABOUT"), rows, "nothing is noted")
+    return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more)
+
+
+@officer.command(example="caretrace officer signatures --from 7d --node north")
+@_options(_from("30 days ago"), _until, _limit, _by, reading)
+def signatures(session: Session, **asked: Any) -> Answer:
+    """List who had the hospital's key sign at the pages for staff, the newest first."""
+    found, fields = _ask(session, operations.SIGNATURES, **asked)
+    rows = [
+        [_time(each.time), each.name, each.sub, each.office, each.method, each.transaction] for each in found.signatures
+    ]
+    text = table(("TIME", "WHO", "ACCOUNT", "OFFICE", "CALL", "TRANSACTION"), rows, "nothing was signed")
+    return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more)

@@ -1,0 +1,199 @@
+"""``caretrace officer import``: brings in a hospital's tables of staff, patients and encounters."""
+
+import os
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+from msgspec.structs import replace
+
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.session import Session
+from cli.command import Answer, Verb
+from cli.import_files import Part, files_in, forms_note, named_columns, read_parts, unreadable
+from cli.layout import facts, table
+from cli.options import reading
+from cli.progress import Progress
+from cli.session import home_of_node
+from node.access_log.days import zone_name
+from node.access_log.formats import KINDS, Delivery, Kind, TableRow, read_fields
+from node.access_log.intake import (
+    EventError,
+    FormError,
+    HeaderError,
+)
+from node.access_log.officer_rules import OFFICER, Employee, ListedPatient, plain_id
+from node.config import Config, LogSource, load_config
+
+_ROWS_MAX = 2_000_000
+_BATCH_BYTES = 900_000
+"""A node takes 1 MiB at once. Each batch rewrites the lists of its family names."""
+_ANOTHER = EventError("number", "the hospital knows it with another name or birth date; see caretrace patient name")
+
+_Refusals = dict[tuple[str, str], list[Any]]
+"""For each element and reason: the number of rows, and where the first one is."""
+
+
+class _StoredRows(msgspec.Struct):
+    refused: list[str]
+    shortened: list[str] = []
+
+
+@click.command(
+    "import",
+    cls=Verb,
+    example="caretrace officer import staff staff.csv --replace --node north\n"
+    "caretrace officer import encounters stays.csv --column department=OE --dry-run --node north",
+)
+@click.argument("kind", type=click.Choice(list(KINDS)))
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option("--column", "columns", multiple=True, metavar="FIELD=TITLE", help="Name a column that is not recognised.")
+@click.option(
+    "--source", metavar="NAME", help="Read numbers and times like this source in config.toml.  [the only one]"
+)
+@click.option("--system", help="The system of patients' numbers.  [the source's, else patient_number_system]")
+@click.option("--date-order", type=click.Choice(["dmy", "mdy"]), help="How to read 01/02/2026.  [the source's]")
+@click.option("--replace", "replaces", is_flag=True, help="Remove all earlier staff, or all earlier encounters.")
+@click.option("--dry-run", is_flag=True, help="Read the file and show its columns, but store nothing.")
+@reading
+def import_table(session: Session, kind: str, file: Path, columns: Sequence[str], **chosen: Any) -> Answer:
+    """Store a table of the hospital's staff, patients or encounters, for the list of unusual accesses.
+
+    It may be xlsx, or CSV with any separator and encoding, also packed with gzip. FILE may be a folder of such files.
+    The command shows which columns it has recognised.
+    A row replaces an earlier one about the same person or encounter. Exit code 1 if a row was refused.
+    """
+    if chosen["replaces"] and kind == "patients":
+        raise usage_error("--replace is not for patients", "remove a patient with caretrace patient forget")
+    source, refusals = _source_of_table(load_config(home_of_node(session), os.environ), chosen), _Refusals()
+    found, rows, guess = _read_table(files_in(file), KINDS[kind], columns, source, refusals)
+    if chosen["replaces"] and not rows:
+        raise CareTraceError(
+            FormError.code, f"{file.name} has no usable row, so nothing was replaced", exit_code=Exit.USAGE
+        )
+    stored = _send_rows(
+        session, kind, [] if chosen["dry_run"] else _join_departments([*rows.values()]), replaces=chosen["replaces"]
+    )
+    places = defaultdict[str, list[str]](list)
+    for where, row in rows.items():
+        if isinstance(row, ListedPatient):
+            places[row.number].append(where)
+    for number in stored.refused:
+        # If a number has two rows, the node has stored the first and refused the second.
+        _refuse(refusals, where := places[number].pop(), _ANOTHER)
+        del rows[where]
+    listed = [[count, first, *why] for why, (count, first) in refusals.items()]
+    refused, unused = sum(each[0] for each in listed), [each for each in KINDS[kind].titles if each not in found]
+    fields = {"kind": kind, "dry_run": chosen["dry_run"], "columns": found, "rows": len(rows), "refused": refused}
+    shown = {"readable" if chosen["dry_run"] else "stored": f"{len(rows)} rows", "refused": refused}
+    shown |= {"columns": [f"{field}={title}" for field, title in found.items()], "no column for": unused or None}
+    text = f"{facts(shown.items())}\n\n{table(('REFUSED', 'FIRST AT', 'FIELD', 'WHY'), listed, '')}".strip()
+    fields["refusals"] = [dict(zip(("count", "first", "element", "reason"), each, strict=True)) for each in listed]
+    fields["shortened"], note = len({*stored.shortened}), f"{guess}\n{forms_note({*stored.shortened})}".strip()
+    return Answer(fields, text, note, Exit.ERROR if refused else Exit.OK)
+
+
+def _source_of_table(config: Config, chosen: dict[str, Any]) -> LogSource:
+    """Return how numbers and times are read. Encounters count by the day, so a missing zone does not matter."""
+    name, sources = chosen["source"], config.log_sources
+    if name is not None and name not in sources:
+        raise usage_error(f"config.toml has no source {name!r}", f"its sources: {', '.join(sources) or 'none'}")
+    source = sources[name] if name else next(iter(sources.values())) if len(sources) == 1 else LogSource()
+    system = chosen["system"] or source.system or config.patient_number_system
+    zone = source.zone or zone_name(sources) or "UTC"
+    return replace(source, system=system, zone=zone, date_order=chosen["date_order"] or source.date_order)
+
+
+def _read_table(
+    files: Sequence[Path], kind: Kind, columns: Sequence[str], source: LogSource, refusals: _Refusals
+) -> tuple[dict[str, str], dict[str, TableRow], str]:
+    """Return the columns, the rows by their place, and notes on encodings, sheets and missing columns."""
+    named = named_columns(columns, kind.titles)
+    titles = {field: [named[field]] if field in named else each.split(",") for field, each in kind.titles.items()}
+    rows, today = dict[str, TableRow](), datetime.fromtimestamp(time.time(), UTC).date()
+    used, notes = dict[str, str](), list[str]()
+
+    def take(name: str, part: Part) -> None:
+        delivery = Delivery(part.read, source)
+        found, read = read_fields(delivery.lines(), titles, kind.required)
+        if missing := [field for field in named if field not in found]:
+            raise HeaderError(f"the header has no column {named[missing[0]]}")
+        if not found.keys() & {*kind.one_of}:
+            raise HeaderError(f"no column was recognised for {' or '.join(kind.one_of)}", "use --column FIELD=TITLE")
+        used.update(found)
+        notes.extend(
+            f"no column was recognised for {field}, so {result}. If there is one, give --column {field}=TITLE"
+            for field, result in kind.without.items()
+            if field not in found
+        )
+        for line, values in read:
+            where = ", ".join(filter(None, (name, part.sheet, line)))
+            try:
+                if isinstance(values, EventError):
+                    raise values
+                rows[where] = kind.read(values, source, today)
+            except EventError as error:
+                _refuse(refusals, where, error)
+            if len(rows) > _ROWS_MAX:
+                raise FormError(f"it has more than {_ROWS_MAX} rows", "split the file")
+        notes.append(delivery.guess)
+
+    for file in files:
+        try:
+            notes.extend(read_parts(file, partial(take, str(file) if len(files) > 1 else "")))
+        except FormError as error:
+            raise unreadable(file, error) from None
+    return used, rows, "\n".join(filter(None, dict.fromkeys(notes)))
+
+
+def _refuse(refusals: _Refusals, where: str, error: EventError) -> None:
+    refusals.setdefault((error.element, error.reason), [0, where])[0] += 1
+
+
+def _join_departments(rows: Sequence[TableRow]) -> list[TableRow]:
+    """Join the rows of one member of staff: tables have one for each department."""
+    joined: dict[object, TableRow] = {}
+    for at, row in enumerate(rows):
+        if not isinstance(row, Employee):
+            joined[at] = row
+            continue
+        before = joined.get(plain_id(row.id))
+        earlier = before.departments if isinstance(before, Employee) else ()
+        joined[plain_id(row.id)] = replace(row, departments=tuple(dict.fromkeys((*earlier, *row.departments))))
+    return list(joined.values())
+
+
+def _send_rows(session: Session, kind: str, rows: Sequence[TableRow], *, replaces: bool) -> _StoredRows:
+    """Store rows. Return the node's answers as one."""
+    refused, shortened, done = list[str](), list[str](), 0
+    with Progress("stored", "rows") as progress:
+        for batch in _batches(_by_birth(rows)):
+            body = {kind: batch, "replace": kind if replaces and not done else ""}
+            stored = session.node.post(f"{OFFICER}/tables", body, _StoredRows)
+            refused += stored.refused
+            shortened += stored.shortened
+            progress.tell(done := done + len(batch), len(rows))
+    return _StoredRows(refused, shortened)
+
+
+def _by_birth(rows: Sequence[TableRow]) -> list[TableRow]:
+    """Sort patients, so that the node writes each day's list of births once. Rows of one number keep their order."""
+    born = {each.number: each.person.birth_date for each in reversed(rows) if isinstance(each, ListedPatient)}
+    return sorted(rows, key=lambda each: born[each.number] if isinstance(each, ListedPatient) else "")
+
+
+def _batches(rows: Sequence[TableRow]) -> Iterator[list[TableRow]]:
+    batch, size_bytes = list[TableRow](), 0
+    for row in rows:
+        batch.append(row)
+        if (size_bytes := size_bytes + len(msgspec.json.encode(row)) + 1) > _BATCH_BYTES:
+            yield batch
+            batch, size_bytes = [], 0
+    if batch:
+        yield batch

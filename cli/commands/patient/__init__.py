@@ -1,0 +1,1 @@
+"""``caretrace patient``. Begin in ``patient.py``."""

@@ -1,0 +1,114 @@
+"""Commands for files that the wrong person may have: wrong claims, freezes, and files of namesakes."""
+
+from dataclasses import replace
+
+import click
+import msgspec
+
+from caretrace.answers.closures import UndoneClaim
+from caretrace.answers.patient_names import Freezes, OtherFileList
+from caretrace.client.errors import usage_error
+from caretrace.client.lookup import find_did
+from caretrace.client.session import Session
+from cli.command import Answer, Verb
+from cli.commands.patient.names import move
+from cli.commands.patient.unclaimed import find_file
+from cli.layout import facts, printable, table
+from cli.options import reading, user_name
+
+_FILES = "/v1/patient-files"
+_patient = click.argument("patient", metavar="NUMBER|DID")
+_reason = click.option("--reason", required=True, help="Why. The hospital's node keeps it.")
+
+
+@click.command("undo-claim", cls=Verb, example="caretrace patient undo-claim 4712 --reason 'false card' --node north")
+@click.argument("number", metavar="[SYSTEM|]NUMBER")
+@_reason
+@click.option("--to", "who", metavar="PATIENT", help="The right patient, if they have a key.  [a new file without one]")
+@reading
+def undo_claim(session: Session, number: str, reason: str, who: str | None) -> Answer:
+    """Take a file away from the wrong person who has claimed it: freeze it, and move its number and its records.
+
+    The right patient's list then shows who has read them. Consents, exclusions and guardians stay with the frozen file.
+    So do the records of other hospitals, until these move them too. If the command is interrupted, run it again.
+    """
+    about = {"reason": reason, "by": user_name()}
+    wish = about | {"number": number, "patient": find_did(session, who) if who else ""}
+    undone = session.node.post(f"{_FILES}/wrong-claims", wish, UndoneClaim)
+    moving = about | {"numbers": [undone.number], "patient": undone.patient}
+    # If the file has another number too, its undecided records may be the wrong person's own.
+    moved = move(session, moving | {"all": not move(session, moving, dry_run=True).fields["kept_numbers"]})
+    text = f"{facts([('frozen', undone.frozen), ('new file', undone.patient)])}\n\n{moved.text}"
+    return replace(moved, fields=moved.fields | {"frozen": undone.frozen}, text=text)
+
+
+@click.command("freeze", cls=Verb, example="caretrace patient freeze 4712 --reason 'claim in doubt' --node north")
+@_patient
+@_reason
+@reading
+def freeze(session: Session, patient: str, reason: str) -> Answer:
+    """Close a patient's file at once: nobody reads its records, not its owner, and not in an emergency.
+
+    Use it if the wrong person may have the file. Clinicians are told that records are missing. A freeze by the
+    patient's own hospital also closes the records of other hospitals. The file's owner can still see its list of
+    records and its trail, and sign calls.
+    """
+    return _change(session, patient, reason, is_frozen=True)
+
+
+@click.command("unfreeze", cls=Verb, example="caretrace patient unfreeze 4712 --reason 'identity checked' --node north")
+@_patient
+@_reason
+@reading
+def unfreeze(session: Session, patient: str, reason: str) -> Answer:
+    """End this hospital's freeze of a file. Records that belong to another patient stay closed."""
+    return _change(session, patient, reason, is_frozen=False)
+
+
+def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> Answer:
+    wish = {"patient": find_file(session, patient).patient, "reason": reason, "frozen": is_frozen, "by": user_name()}
+    return _freezes(session.node.post(f"{_FILES}/freezes", wish, Freezes), "the file is not frozen")
+
+
+@click.command("freezes", cls=Verb, example="caretrace patient freezes --node north")
+@reading
+def freezes(session: Session) -> Answer:
+    """List the frozen files, and the members that have not heard of a freeze yet."""
+    return _freezes(session.node.get(f"{_FILES}/freezes", Freezes), "no file is frozen")
+
+
+def _freezes(found: Freezes, if_none: str) -> Answer:
+    rows = [
+        [e.patient, e.time, e.member, printable(e.by or "-"), printable(e.reason or "-"), " ".join(e.not_told) or "-"]
+        for e in found.freezes
+    ]
+    heads = ["FILE", "FROZEN", "AT", "BY", "REASON", "NOT TOLD YET"]
+    return Answer(msgspec.to_builtins(found), table(heads, rows, if_none))
+
+
+@click.command("other-files", cls=Verb, example="caretrace patient other-files 4712 --node south")
+@_patient
+@click.option("--separate", metavar="DID", help="Note that this file is another person's. Nobody can undo it.")
+@click.option("--reason", help="How you know that. The hospital's node keeps it.")
+@reading
+def other_files(session: Session, patient: str, separate: str | None, reason: str | None) -> Answer:
+    """List the files that may be the same person's. Their exclusions apply to this one.
+
+    They fitted the same emergency's search, or their number has moved here. Separate two files only if you know that
+    they belong to different people.
+    """
+    if (separate is None) is not (reason is None):
+        raise usage_error("--separate and --reason require each other", "--separate DID --reason TEXT")
+    did = find_file(session, patient).patient
+    if separate is None:
+        found = session.node.get(f"{_FILES}/other-files", OtherFileList, patient=did)
+    else:
+        wish = {"patient": did, "other": find_did(session, separate), "reason": reason, "by": user_name()}
+        found = session.node.post(f"{_FILES}/separations", wish, OtherFileList)
+    rows = [
+        [each.patient, each.member, "no" if each.separated_by is None else f"yes, by {printable(each.separated_by)}"]
+        for each in found.files
+    ]
+    note = f"sensitive records stay closed until these hospitals answer: {', '.join(found.unanswered)}"
+    text = table(["FILE", "HOSPITAL", "SEPARATED"], rows, "no other file is known")
+    return Answer(msgspec.to_builtins(found), text, note if found.unanswered else "")

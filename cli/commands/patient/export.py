@@ -1,0 +1,400 @@
+"""``caretrace patient export``: writes a patient's whole file to a folder."""
+
+import json
+import os
+import shutil
+from datetime import UTC, datetime
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+from zipfile import ZIP_DEFLATED, ZipFile
+
+import click
+import msgspec
+
+from caretrace.answers.gaps import RecordGap
+from caretrace.client import trail_lines
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import Json, part_of
+from caretrace.client.lookup import find_did
+from caretrace.client.many_reads import ManyReads, WantedRecord
+from caretrace.client.record_lists import fields_of, list_records, notes_on, wait_for_ehrs, will_pass
+from caretrace.client.session import Session
+from caretrace.client.trail import TRANSACTIONS, VerifiedTrail, receipt_of_line, verify_trail, whole_trail
+from caretrace.client.wallet import Key
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.keys.private_file import private_writer, write_private
+from caretrace.protocol.codec import encode
+from caretrace.protocol.receipt import ReceiptError
+from caretrace.protocol.refusals import WITHHELD
+from caretrace.protocol.study import EXPORT_ACTION
+from cli.command import Answer, Verb
+from cli.layout import facts, for_a_file, printable
+from cli.options import signing
+from cli.own_log import AccessHistory, answer_list, fetch_repeats, own_query
+from cli.progress import Progress
+from cli.record_files import write_record
+from cli.sealed_research import is_sealing, research_of
+from cli.trail_forms import FIELDS, as_csv, as_spreadsheet
+from node.access_log.lines import LogMismatchError
+
+# --- The exported file ------------------------------------------------------------------------------------------------
+
+
+_OWN_REQUEST = "PATRQT"
+_GAPS_FILE = "INCOMPLETE.txt"
+_WITHHELD_FILE = "WITHHELD.txt"
+_WITHHELD_WORDS = (
+    "Some records may be hidden from the person who made this export. It lacks these records, their lines of the "
+    "trail, some consents, and research. The trail has no proof."
+)
+
+
+class ExportedFile:
+    """The folder of one patient's file."""
+
+    def __init__(self, session: Session, key: Key, patient: str, folder: Path) -> None:
+        """Write the file of ``patient`` (a DID) to an existing folder; ``key`` is the patient's, or a delegate's."""
+        self._session = session
+        self._key = key
+        self._patient = patient
+        self._folder = folder
+        self._verified = set[str]()
+        self.is_withheld = False
+        for name in ("records", "receipts"):
+            (folder / name).mkdir(mode=0o700, exist_ok=True)
+        session.keep_receipt = self._keep_receipt
+
+    def write_trail(self) -> VerifiedTrail:
+        """Verify and write the patient's trail, with its proof if the network has one.
+
+        A delegate from whom something is hidden gets only the node's word for a part of it.
+        """
+        (self._folder / _WITHHELD_FILE).unlink(missing_ok=True)
+        try:
+            found = verify_trail(
+                self._session, self._patient, {}, lambda each: self._require_receipt(each).read_bytes()
+            )
+        except CareTraceError as error:
+            if error.code != WITHHELD:
+                raise
+            self.is_withheld = True
+            write_private(self._folder / _WITHHELD_FILE, f"{_WITHHELD_WORDS}\n".encode(), replace=True)
+            found = VerifiedTrail(lines=self._lines())
+        if found.is_cut:
+            hint = "try again later, or at the node of another member"
+            raise CareTraceError("history.incomplete", "this node lacks the oldest blocks of the trail", hint=hint)
+        if found.proof is None:
+            (self._folder / "trail.proof").unlink(missing_ok=True)
+        else:
+            write_private(self._folder / "trail.proof", encode(found.proof), replace=True)
+        lines = found.lines
+        self._write_json("trail.json", lines)
+        write_private(self._folder / "trail.csv", (as_csv(lines, FIELDS) + "\n").encode(), replace=True)
+        write_private(self._folder / "trail-excel.csv", as_spreadsheet(lines, FIELDS), replace=True)
+        return found
+
+    def write_repeats(self) -> int:
+        """Write the repeated openings in this node's log, with their proof; return how many there are.
+
+        The files from earlier exports at other hospitals stay.
+
+        Raises:
+            CareTraceError: the node cannot show its log, or the log does not match its seals.
+        """
+        pages, _, fields = fetch_repeats(self._session, self._patient, {})
+        if fields["entries"] or fields["lost_seals"]:
+            name = f"repeats/{pages[0].member}"
+            (self._folder / "repeats").mkdir(mode=0o700, exist_ok=True)
+            write_private(self._folder / f"{name}.proof", msgspec.json.encode(pages), replace=True)
+            self._write_json(f"{name}.json", fields)
+        return len(fields["entries"])
+
+    def write_looks(self, lines: list[Json]) -> tuple[int, CareTraceError | None]:
+        """Write the one list of who looked, with the proofs of the hospitals' logs. ``lines`` is the verified trail.
+
+        Return the number of its entries, and why a log could not be checked. The list says which ones were.
+
+        Raises:
+            CareTraceError: the node cannot show the list.
+        """
+        looks, failure = AccessHistory(self._session, self._patient, signer=self._key, may_prompt=True), None
+        found = looks.fetch({}, lines)
+        try:
+            looks.check(found, {})
+        except CareTraceError as error:
+            failure = error
+        folder = self._folder / "looks"
+        shutil.rmtree(folder, ignore_errors=True)
+        for each in (each for each in found.logs if each.checked):
+            folder.mkdir(mode=0o700, exist_ok=True)
+            for log in each.logs:
+                name = f"{quote(each.member, safe='')}-{quote(log, safe='')}.proof"
+                write_private(folder / name, msgspec.json.encode(found.proofs[each.member, log]), replace=True)
+        with for_a_file():
+            text = click.unstyle(answer_list(self._session, found, "table", is_unfolded=True).text)
+        listed = found.fields
+        for row in listed["looks"]:
+            # As in the trail, the line of a study's export names no patient. Released verifiers reject it otherwise.
+            row["entries"] = [
+                each | {"patient": None}
+                if (each["action"], each.get("patient")) == (EXPORT_ACTION, self._patient)
+                else each
+                for each in row["entries"]
+            ]
+        self._write_json("looks.json", listed)
+        write_private(self._folder / "looks.txt", f"{printable(text)}\n".encode(), replace=True)
+        return len(found.entries), failure
+
+    def _lines(self) -> list[Json]:
+        return whole_trail(self._session, f"/v1/audit/patients/{quote(self._patient)}").entries
+
+    def write_consents(self, lines: list[Json]) -> None:
+        """Write every consent and exclusion that the trail names, as the ledger has it now."""
+        made = [line["consent"] for line in lines if line["action"] in ("grant", "exclude") and line["consent"]]
+        paths = [f"/v1/consents/{quote(consent)}" for consent in dict.fromkeys(made)]
+        self._write_json("consents.json", [self._session.node.get(path, Json) for path in paths])
+        resources = [{"resource": self._session.node.get(f"{path}/fhir", Json)} for path in paths]
+        self._write_json("consents.fhir.json", {"resourceType": "Bundle", "type": "collection", "entry": resources})
+
+    def write_research(self) -> None:
+        """Write the patient's research rule, open studies and withdrawals. If they are sealed, the trail lacks them."""
+        if is_sealing(self._session) and not self.is_withheld:
+            self._session.open(self._key)
+            self._write_json("research.json", research_of(self._session, parse_did(self._patient)))
+
+    def write_gaps(self) -> list[RecordGap]:
+        """Have the hospitals copy the file from their EHRs. Write and return what is still missing then."""
+        gaps = wait_for_ehrs(self._session, self._patient, **own_query(self._session, self._key, self._patient))
+        (self._folder / _GAPS_FILE).unlink(missing_ok=True)
+        if gaps:
+            text = printable("".join(f"{each}\n" for each in notes_on(gaps)))
+            write_private(self._folder / _GAPS_FILE, text.encode(), replace=True)
+        return gaps
+
+    def write_records(self) -> list[Json]:
+        """Fetch every missing record; return what is known of each, and the reason if it is still missing."""
+        made = [line for line in self._lines() if line["action"] in ("add-record", "amend-record")]
+        added = {line["record"]: line for line in made if line["record"]}
+        records = ExportedRecords(self._folder)
+        missing = [
+            WantedRecord(record, line["custodian"])
+            for record, line in added.items()
+            if not self._is_here(records.known.get(record))
+        ]
+        shown = self._shown() if missing else {}
+        folder = self._folder / "records"
+        reads = ManyReads(self._session, self._key, folder.joinpath, _OWN_REQUEST)
+        with Progress("fetched", "records") as progress:
+            for count, (record, came) in enumerate(
+                write_record(folder, reads.read(missing)), len(added) - len(missing) + 1
+            ):
+                registered = {"transaction": added[record]["transaction"], "registered": added[record]["transaction"]}
+                name = {"file": f"records/{came['file']}"} if came["file"] else {}
+                records.add(shown[record] | registered | came | name)
+                progress.tell(count, len(added))
+        return records.write()
+
+    def _shown(self) -> dict[str, Json]:
+        """Return what the ledger says of each of the patient's records."""
+        listed = list_records(self._session, self._patient, **own_query(self._session, self._key, self._patient))
+        return {record["record"]: record for record in listed.records}
+
+    def _is_here(self, record: Json | None) -> bool:
+        if not record or not record["file"]:
+            return False
+        try:
+            with (self._folder / record["file"]).open("rb") as file:
+                digest = sha256()
+                while piece := file.read(1 << 20):
+                    digest.update(piece)
+        except FileNotFoundError:
+            return False
+        return bool(digest.hexdigest() == record["sha256"])
+
+    def write_receipts(self, lines: list[Json]) -> int:
+        """Fetch and verify the receipt of every transaction that the trail names; return how many there are."""
+        named = dict.fromkeys(str(line[name]) for line in lines for name in TRANSACTIONS if line.get(name))
+        with Progress("verified", "receipts") as progress:
+            for count, transaction in enumerate(named, 1):
+                self._require_receipt(transaction)
+                progress.tell(count, len(named))
+        return len(named)
+
+    def _require_receipt(self, transaction: str) -> Path:
+        """Return the file of a verified receipt. Fetch it, unless this export or an earlier one has stored it."""
+        if transaction not in self._verified and not self._is_stored(transaction):
+            self._keep_receipt(transaction, receipt_of_line(self._session, transaction))
+        self._verified.add(transaction)
+        return self._receipt(transaction)
+
+    def _keep_receipt(self, transaction: str, data: bytes) -> None:
+        # There are several for each record, and a sync for each would take longer than everything else.
+        write_private(self._receipt(transaction), data, replace=True, is_durable=False)
+        self._verified.add(transaction)
+
+    def _is_stored(self, transaction: str) -> bool:
+        try:
+            return self._session.verify(self._receipt(transaction).read_bytes()).transaction.id.hex() == transaction
+        except (FileNotFoundError, ReceiptError):
+            return False
+
+    def _receipt(self, transaction: str) -> Path:
+        return self._folder / "receipts" / f"{transaction}.receipt"
+
+    def _write_json(self, name: str, value: Any) -> None:
+        write_private(self._folder / name, (json.dumps(value, indent=1) + "\n").encode(), replace=True)
+
+
+# --- caretrace patient export -----------------------------------------------------------------------------------------
+
+
+_OFFLINE, _README = Path(__file__).parents[2] / "offline", "README.txt"
+
+
+@click.command(
+    "export",
+    cls=Verb,
+    example="caretrace patient export --as pia --out my-file --node north\n"
+    "caretrace patient export --as pia --out my-file.zip --node north",
+)
+@click.option("--as", "who", metavar="NAME", help="Who signs: the patient, or a delegate.  [the only key]")
+@click.option("--patient", metavar="PATIENT", help="The patient, if a delegate signs.  [the signer]")
+@click.option(
+    "--out", metavar="FOLDER|FILE.zip", type=click.Path(path_type=Path), required=True, help="Where to write it."
+)
+@signing
+def export_file(session: Session, who: str | None, patient: str | None, out: Path) -> Answer:
+    """Write a patient's whole file: records, consents, and the trail with the hospitals' signatures.
+
+    Each record is read with the patient's key, which appears in the trail like any reading. A README explains the
+    files. If the command is interrupted, or a hospital cannot be reached, run it again: it fetches what is missing.
+    """
+    key = session.only_key(who)
+    did = find_did(session, patient) if patient else encode_did(key.did)
+    if part_of(session.node.get(f"/v1/people/{quote(did)}", Json), "kind", str) != "patient":
+        raise usage_error(
+            f"{patient or key.name} is not a patient, and has no file", "--as PATIENT, or --patient PATIENT"
+        )
+    is_archive = out.suffix.lower() == ".zip"
+    folder = out.with_name(f".{out.name}.unfinished") if is_archive else out
+    folder.mkdir(mode=0o700, exist_ok=True)
+    if (folder / _README).exists() and not (folder / "records.json").exists():
+        raise usage_error(f"{folder / _README} exists already, and is not of an export", "--out with a new folder")
+    file = ExportedFile(session, key, did, folder)
+    gaps = file.write_gaps()
+    records = file.write_records()
+    # Before the trail, so that the trail has the permit of each repeated opening.
+    repeats, failure = _write_repeats(file)
+    trail = file.write_trail()
+    looks, unchecked = _write_looks(file, trail.lines)
+    file.write_consents(trail.lines)
+    file.write_research()
+    receipts = file.write_receipts(trail.lines)
+    _write_offline(session, did, folder)
+    missing = [record for record in records if not record["file"]]
+    is_later = any(record["try_again"] for record in missing) or will_pass(gaps)
+    if is_archive and not is_later:
+        _pack(folder, out)
+    fields = {
+        "patient": did,
+        "out": str(folder if is_later else out),
+        "records": len(records) - len(missing),
+        "missing": [{"record": record["record"], "why": record["why"]} for record in missing],
+        "lines": len(trail.lines),
+        "receipts": receipts,
+        "trail_complete": trail.is_complete,
+        "repeats": repeats,
+        "looks": looks,
+    }
+    words = "the missing records cannot be fetched; records.json says why"
+    notes = ["the same command fetches what is missing" if is_later else words] if missing else []
+    failures = {"this hospital's repeated openings are missing": failure, "a hospital's log is not checked": unchecked}
+    notes += [f"{what}: {error}" for what, error in failures.items() if error and error.code != WITHHELD]
+    notes += [_WITHHELD_WORDS] if file.is_withheld else []
+    notes += map(printable, notes_on(gaps))
+    is_forged = any(error and error.code == LogMismatchError.code for error in failures.values())
+    code = Exit.UNVERIFIED if is_forged else Exit.UNREACHABLE if is_later else Exit.OK
+    shown = fields | {"trail_complete": "proved" if trail.is_complete else "not proved; verify_export.py says why"}
+    return Answer(fields | fields_of(gaps, []), facts(shown.items()), "\n".join(notes), exit_code=code)
+
+
+def _write_repeats(file: ExportedFile) -> tuple[int | None, CareTraceError | None]:
+    """Return the number of repeated openings, or why they are missing. The patient gets the rest in any case."""
+    try:
+        return file.write_repeats(), None
+    except CareTraceError as error:
+        return None, error
+
+
+def _write_looks(file: ExportedFile, lines: list[Json]) -> tuple[int | None, CareTraceError | None]:
+    """Return the number of entries in the list of who looked, and why it is missing or not checked."""
+    try:
+        return file.write_looks(lines)
+    except CareTraceError as error:
+        return None, error
+
+
+def _write_offline(session: Session, patient: str, folder: Path) -> None:
+    """Write what verifies the file without a node: genesis, the chain of epochs, the verifier; and the README."""
+    pin = session.wallet.pin()
+    assert pin is not None, "a verified receipt has pinned the network"
+    write_private(folder / "genesis.json", pin.genesis.encode(), replace=True)
+    write_private(folder / "epochs.bin", session.epochs.render(), replace=True)
+    for name in ("verify_receipt", "verify_export"):
+        write_private(folder / f"{name}.py", (_OFFLINE / name).read_bytes(), replace=True)
+    write_private(folder / "trail_lines.py", Path(trail_lines.__file__).read_bytes(), replace=True)
+    time = datetime.now(UTC).isoformat(timespec="seconds")
+    words = (_OFFLINE / _README).read_text().format(patient=patient, time=time, network=session.genesis.body.name)
+    write_private(folder / _README, words.encode(), replace=True)
+
+
+def _pack(folder: Path, out: Path) -> None:
+    """Make an archive of a folder, and remove the folder."""
+    paths = sorted(path for path in folder.rglob("*") if path.is_file())
+    with (
+        Progress("packed", "files") as progress,
+        private_writer(out, replace=True) as file,
+        ZipFile(file, "w", ZIP_DEFLATED) as archive,
+    ):
+        for count, path in enumerate(paths, 1):
+            archive.write(path, Path(out.stem) / path.relative_to(folder))
+            progress.tell(count, len(paths))
+    shutil.rmtree(folder)
+
+
+class ExportedRecords:
+    """What is known of each record, by its id; stored in ``records.json``.
+
+    Rewriting that file for each record would take time that grows with the square of their number. So an interrupted
+    export leaves a second file, with one new record a line, and the next export reads both.
+    """
+
+    def __init__(self, folder: Path) -> None:
+        """Continue an earlier export in this folder, if there was one."""
+        self._whole = folder / "records.json"
+        self._appended = folder / ".records.jsonl"
+        listed = json.loads(self._whole.read_text()) if self._whole.exists() else []
+        lines = self._appended.read_text().splitlines(keepends=True) if self._appended.exists() else []
+        # A crash may have cut off the last line.
+        listed += [json.loads(line) for line in lines if line.endswith("\n")]
+        self.known: dict[str, Json] = {record["record"]: record for record in listed}
+        if lines:
+            self.write()
+
+    def add(self, record: Json) -> None:
+        """Add or replace a record; it is safe on disk when the call returns."""
+        self.known[record["record"]] = record
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC
+        with open(os.open(self._appended, flags, 0o600), "ab") as file:
+            file.write(json.dumps(record).encode() + b"\n")
+            file.flush()
+            os.fsync(file.fileno())
+
+    def write(self) -> list[Json]:
+        """Write the whole list, and return it."""
+        records = list(self.known.values())
+        write_private(self._whole, (json.dumps(records, indent=1) + "\n").encode(), replace=True)
+        self._appended.unlink(missing_ok=True)
+        return records

@@ -1,0 +1,557 @@
+"""``caretrace patient``: patients, their hospital, and who acts for them."""
+
+import shlex
+import time
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import click
+import msgspec
+
+from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
+from caretrace.client.http import Hex, Json, part_of
+from caretrace.client.lookup import fetch_all, find_acting, find_did
+from caretrace.client.people import opened_links, registration_call
+from caretrace.client.receipts import Receipt
+from caretrace.client.sending import make_body, read_draft, send
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.protocol.codes import DELEGATED
+from caretrace.protocol.consent import ConsentGranted, Grant, Period, Provision
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.people import (
+    LINK_READERS,
+    AppointGuardian,
+    ChooseMember,
+    Delegate,
+    DelegationEnded,
+    DelegationMade,
+    EndDelegation,
+    EndGuardianship,
+    GuardianAppointed,
+    GuardianshipEnded,
+    IdentityLinked,
+    IdentityUnlinked,
+    LinkIdentity,
+    PatientMoved,
+    UnlinkIdentity,
+)
+from caretrace.protocol.transaction import LIFETIME_S_MAX, Transaction
+from cli.command import Answer, Noun
+from cli.commands.patient import unclaimed
+from cli.commands.patient.recover import shared_hospital_note
+from cli.layout import facts, table
+from cli.lookup import with_names, with_what_stays
+from cli.options import FILE, any_case, concerned, reading, restricting, signing, writing
+from cli.times import END
+from cli.writing import answer, confirm_second, write, write_call
+
+# --- Patients ---------------------------------------------------------------------------------------------------------
+
+
+_SECTIONS = {
+    "Register and find": ("register", "name", "find", "show", "searches", "show-number", "move-number"),
+    "Relatives": (
+        "delegate",
+        "delegates",
+        "end-delegation",
+        "appoint-guardian",
+        "confirm-guardian",
+        "end-guardianship",
+        "represented-by",
+    ),
+    "Keys and hospitals": ("recover", "link", "links", "unlink", "choose-hospital"),
+    "Rights over the data": ("export", "close", "forget"),
+    "Patients without a key": ("claim", "confirm-claim", "checks", "object", "objections"),
+    "Files of the wrong person": ("undo-claim", "freeze", "unfreeze", "freezes", "other-files"),
+}
+
+
+@click.group(
+    cls=Noun,
+    elsewhere={
+        "checks": "cli.commands.patient.unclaimed:checks",
+        "claim": "cli.commands.patient.unclaimed:claim",
+        "close": "cli.commands.patient.close:close_file",
+        "confirm-claim": "cli.commands.patient.unclaimed:confirm_claim",
+        "export": "cli.commands.patient.export:export_file",
+        "find": "cli.commands.patient.names:find",
+        "forget": "cli.commands.patient.names:forget",
+        "freeze": "cli.commands.patient.closures:freeze",
+        "freezes": "cli.commands.patient.closures:freezes",
+        "move-number": "cli.commands.patient.names:move_number",
+        "name": "cli.commands.patient.names:name",
+        "object": "cli.commands.patient.unclaimed:object_to_file",
+        "objections": "cli.commands.patient.unclaimed:objections",
+        "other-files": "cli.commands.patient.closures:other_files",
+        "recover": "cli.commands.patient.recover:recover",
+        "searches": "cli.commands.patient.names:searches",
+        "show-number": "cli.commands.patient.names:show_number",
+        "undo-claim": "cli.commands.patient.closures:undo_claim",
+        "unfreeze": "cli.commands.patient.closures:unfreeze",
+    },
+    sections=_SECTIONS,
+)
+def patient() -> None:
+    """Patients: each has a DID, and is registered by a member."""
+
+
+@patient.command("register", example="caretrace patient register --as pia --node north")
+@click.option("--as", "who", metavar="NAME", help="The patient's name in the wallet.  [the only key in it]")
+@click.option("--without-key", "number", metavar="NUMBER", help="Register the patient with this number.")
+@writing
+def register(session: Session, who: str | None, number: str | None) -> Answer:
+    """Register a patient; the node's member sponsors them.
+
+    The patient and the node's member both sign.
+
+    With --without-key, the patient need not be there, and claims the file later (patient claim). This needs their name
+    (patient name), the setting register_without_key, and protocol version 4.
+    """
+    if number is not None:
+        if who:
+            raise usage_error("--without-key and --as exclude each other", "leave out one of them")
+        return unclaimed.register_without_key(session, number)
+    return write_call(session, registration_call(session.only_key(who)), lambda made: {"patient": made.did})
+
+
+@patient.command("show", example="caretrace patient show pia --node north")
+@click.argument("who", metavar="PATIENT")
+@reading
+@concerned
+def show_patient(session: Session, who: str) -> Answer:
+    """Show what the ledger says of a patient."""
+    return show_person(session, who)
+
+
+def show_person(session: Session, who: str, **query: str) -> Answer:
+    """Answer with the ledger's data about a person, by name or DID."""
+    fields = session.node.get(f"/v1/people/{quote(find_did(session, who))}", Json, **query)
+    return Answer(fields, facts(fields.items()), shared_hospital_note(fields.get("recovery")))
+
+
+# --- Changing hospital ------------------------------------------------------------------------------------------------
+
+
+_LATE_RESULTS_DAYS = 90
+
+patient_option = click.option("--patient", "who", metavar="NAME", help="The patient.  [who signs]")
+signer_option = click.option(
+    "--as", "signer", metavar="NAME", help="Who signs: the patient, or a delegate.  [the only key]"
+)
+
+
+class MovedPerson(msgspec.Struct):
+    """A person, and their changes of hospital."""
+
+    member: str
+    moved_practitioners: list[Json] = []
+
+
+@patient.command("choose-hospital", example="caretrace patient choose-hospital --as wim --node south")
+@patient_option
+@signer_option
+@click.option(
+    "--late-results", is_flag=True, help=f"Let the hospital that you leave add records for {_LATE_RESULTS_DAYS} days."
+)
+@writing
+def choose_hospital(session: Session, who: str | None, signer: str | None, late_results: bool) -> Answer:
+    """Make the node's member the patient's hospital. Records, consents and exclusions stay.
+
+    The patient or a delegate signs, and so does the new hospital. The old one need not agree, or still be a member.
+    The new hospital can read the topics of the patient's exclusions.
+    """
+    if late_results and not session.waits:
+        raise usage_error("--late-results cannot be combined with --no-wait")
+    key, patient, named = find_acting(session, who, signer)
+    moved = write(session, key, "identity.choose_member", ChooseMember(named), _moved, sponsored=True)
+    if not session.waits:
+        return moved
+    session.note_member(patient, session.status.member)
+    before, name = session.present_name(moved.fields["before"]), session.wallet.shown(patient)
+    notes = [
+        f"{session.status.member} does not know the patient's name yet: caretrace patient name",
+        "passkeys work only on the old hospital's pages; sign in at the new one with the recovery code, and add one",
+        "the old hospital sends e-mails until you turn them off there; for the new one: caretrace mail on",
+    ]
+    if _has_sealed_rule(session, patient):
+        notes.append("the new hospital cannot open the research rule; set it again: caretrace consent research set")
+    if all(each.get("name") != before for each in session.members()):
+        notes += [f"{before} has left the network, and adds no more records"] if late_results else []
+    elif late_results:
+        until_s = session.started_s + _LATE_RESULTS_DAYS * 86_400
+        granted = write(session, key, "consent.grant", Grant(_adding(before, until_s), None, named), _granted)
+        consent = granted.fields["consent"]
+        moved = Answer(moved.fields | {"consent": consent}, moved.text)
+        notes.append(f"{before} may add records for {_LATE_RESULTS_DAYS} days ({consent})")
+    else:
+        grant = f"--patient {name} --to {before} --action correct --purpose TREAT --until {_LATE_RESULTS_DAYS}d"
+        notes.append(f"to let {before} add late results: caretrace consent grant {grant}")
+    return replace(moved, note="\n".join(notes))
+
+
+def _moved(committed: Receipt) -> dict[str, Any]:
+    event = committed.event(PatientMoved)
+    return {"patient": encode_did(event.patient), "member": event.member, "before": event.other_member}
+
+
+def _granted(committed: Receipt) -> dict[str, Any]:
+    return {"consent": IdKind.CONSENT.id(committed.event(ConsentGranted).consent)}
+
+
+def _adding(member: str, until_s: int) -> Provision:
+    """Return the provision that lets a member add records, and read none."""
+    return Provision(
+        effect="permit", period=Period(None, until_s), members=(member,), actions=("correct",), purposes=("TREAT",)
+    )
+
+
+def _has_sealed_rule(session: Session, patient: str) -> bool:
+    try:
+        return bool(session.node.get(f"/v1/research/{quote(patient)}", Json).get("sealed"))
+    except CareTraceError as error:
+        if error.code != "http.not_yours":  # A delegate for consents may not see the rule.
+            raise
+        return False
+
+
+# --- Delegates --------------------------------------------------------------------------------------------------------
+
+
+class _Patient(msgspec.Struct):
+    delegates: list[Json] = []
+
+
+@patient.command(
+    "delegate",
+    example="caretrace patient delegate --to dora --scope consent --scope read --until 365d --as pia --node north",
+)
+@click.option("--to", "delegate_name", metavar="WHO", required=True, help="The delegate: a registered person.")
+@click.option(
+    "--scope",
+    "scopes",
+    multiple=True,
+    required=True,
+    type=click.Choice(list(DELEGATED)),
+    help="; ".join(f"{name}: {words}" for name, words in DELEGATED.items()) + ".",
+)
+@click.option("--until", "until_s", type=END, required=True, help="Until when.")
+@click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
+@writing
+def delegate(session: Session, delegate_name: str, scopes: tuple[str, ...], until_s: int, who: str | None) -> Answer:
+    """Let somebody act for a patient: a parent for a child, a daughter for her father.
+
+    Delegates sign with their own key, as in consent grant --patient pia --as dora, and every trail shows who acted for
+    whom. A new delegation replaces an earlier one for the same person. Consents that a delegate has granted stay in
+    force when the delegation ends.
+    """
+    arguments = Delegate(parse_did(find_did(session, delegate_name)), tuple(dict.fromkeys(scopes)), until_s)
+    return write(
+        session,
+        session.only_key(who),
+        "identity.delegate",
+        arguments,
+        _delegated,
+    )
+
+
+def _delegated(committed: Receipt) -> dict[str, Any]:
+    event = committed.event(DelegationMade)
+    return {"delegate": encode_did(event.delegate), "until": rfc3339(event.until_s * 1000)}
+
+
+@patient.command(
+    "end-delegation", example="caretrace patient end-delegation --patient pia --to dora --as pia --node north"
+)
+@click.option("--patient", "patient_name", metavar="PATIENT", required=True, help="The patient.")
+@click.option("--to", "delegate_name", metavar="WHO", required=True, help="Who acts.")
+@click.option("--as", "who", metavar="NAME", required=True, help="Who signs: the patient, or the delegate.")
+@restricting
+def end_delegation(session: Session, patient_name: str, delegate_name: str, who: str) -> Answer:
+    """End a delegation at once, and list the consents that the delegate has granted, because they stay in force."""
+    patient, delegate, key = find_did(session, patient_name), find_did(session, delegate_name), session.key(who)
+    ended = write(
+        session,
+        key,
+        "identity.end_delegation",
+        EndDelegation(parse_did(patient), parse_did(delegate)),
+        lambda committed: {"delegate": encode_did(committed.event(DelegationEnded).delegate)},
+    )
+    if encode_did(key.did) != patient:
+        return ended  # A former delegate may no longer see the patient's consents.
+    return with_what_stays(session, ended, patient, delegate, f"--as {shlex.quote(key.name)}")
+
+
+@patient.command("delegates", example="caretrace patient delegates pia --node north")
+@click.argument("who", metavar="PATIENT")
+@reading
+@concerned
+def delegates(session: Session, who: str) -> Answer:
+    """List who may act for a patient now."""
+    did = find_did(session, who)
+    found = session.node.get(f"/v1/people/{quote(did)}", _Patient).delegates
+    wallet = with_names(session, (str(each["delegate"]) for each in found))
+    rows = [
+        # A node of an earlier release names no hospitals.
+        [wallet.shown(str(each["delegate"])), each["scopes"], each["until"], each.get("attested_by")]
+        for each in found
+    ]
+    text = table(["WHO", "MAY", "UNTIL", "GUARDIAN, ATTESTED BY"], rows, "nobody acts for them")
+    return Answer({"patient": did, "delegates": found}, text)
+
+
+@patient.command("represented-by", example="caretrace patient represented-by dora --node east")
+@click.argument("who", metavar="WHO")
+@reading
+@concerned
+def represented_by(session: Session, who: str) -> Answer:
+    """List the patients for whom somebody may act now, and how many requests are waiting for an answer."""
+    did = find_did(session, who)
+    fields = fetch_all(session, f"/v1/people/{quote(did)}/represented", "patients", "after")
+    rows = [
+        [session.wallet.shown(str(each["patient"])), each["member"], each["scopes"], each["until"], each["requests"]]
+        for each in part_of(fields, "patients", list[Json])
+    ]
+    text = table(["PATIENT", "HOSPITAL", "MAY", "UNTIL", "REQUESTS"], rows, "they act for nobody")
+    return Answer({"delegate": did} | fields, text)
+
+
+# --- Guardians --------------------------------------------------------------------------------------------------------
+# A court has appointed them. Two hospitals attest them for a patient who cannot sign.
+
+
+_guardian = click.option("--guardian", metavar="WHO", required=True, help="The guardian: a registered person.")
+
+
+class _Signature(msgspec.Struct):
+    signature: Hex
+
+
+@patient.command(
+    "appoint-guardian",
+    example="caretrace patient appoint-guardian pia --guardian dora --scope read --scope consent --until 365d "
+    "--second south --for-second guardian.json --node north",
+)
+@click.argument("patient_name", metavar="PATIENT")
+@_guardian
+@click.option(
+    "--scope",
+    "scopes",
+    multiple=True,
+    required=True,
+    type=click.Choice(list(DELEGATED)),
+    help="What the court permits the guardian to do.",
+)
+@click.option("--until", "until_s", type=END, required=True, help="Until when.")
+@click.option("--second", metavar="MEMBER", type=any_case, help="The hospital that has also seen the decision.")
+@click.option("--for-second", "file", metavar="FILE", type=FILE, help="Where to write what it signs.")
+@unclaimed.checking(required=False)
+@writing
+def appoint_guardian(
+    session: Session,
+    patient_name: str,
+    guardian: str,
+    scopes: tuple[str, ...],
+    until_s: int,
+    second: str | None,
+    file: Path | None,
+    seen: str | None,
+    checked_by: str | None,
+    yes: bool,
+) -> Answer:
+    """Attest a guardian whom a court has appointed for a patient who cannot sign.
+
+    Check the court's decision first. Your hospital signs the file, and nothing is sent yet: give the file to the second
+    hospital within a day (patient confirm-guardian). One of the two must have registered the patient or hold records of
+    them. The guardian then acts as a delegate does, and the patient's trail names both hospitals.
+
+    For a child whom your hospital has registered without a key, give --seen and --checked-by instead of --second. Your
+    check that this is the parent is then the only guard against an impostor.
+    """
+    unclaimed.require_both(second, file)
+    if (seen is None, checked_by is None) != (second is not None,) * 2:
+        detail = "give either --second and --for-second, or --seen and --checked-by for a patient without a key"
+        raise usage_error(detail, "caretrace patient appoint-guardian --help")
+    signers = [] if second is None else unclaimed.attesting_keys(session, second)
+    # The ledger refuses these too, but only after the second hospital has compared the appointment with the decision.
+    if until_s < time.time():
+        raise CareTraceError(
+            "delegation.period_over", "--until is in the past", hint=hint_for("delegation.period_over")
+        )
+    patient, delegate = parse_did(find_did(session, patient_name)), parse_did(find_did(session, guardian))
+    for did in (patient, delegate):
+        session.member_of(encode_did(did))
+    arguments = AppointGuardian(patient, delegate, tuple(dict.fromkeys(scopes)), until_s)
+    if second is None or file is None:
+        child = unclaimed.find_file(session, encode_did(patient))
+        unclaimed.require_alone(child)
+        question = "" if yes else f"May {guardian} act for this patient"
+        unclaimed.note_check(session, child, delegate, seen or "", checked_by or "", question)
+        return write(session, None, "identity.appoint_guardian", arguments, _appointed, sponsored=True)
+    body = make_body(session, second, signers, "identity.appoint_guardian", arguments, LIFETIME_S_MAX)
+    unclaimed.attest(session, body, file)
+    fields = {"status": "unsigned", "file": str(file), "guardian": encode_did(delegate), "member": second}
+    after = f"{file} waits for {second}, for a day: caretrace patient confirm-guardian {shlex.quote(file.name)}"
+    return Answer(fields, after)
+
+
+@patient.command("confirm-guardian", example="caretrace patient confirm-guardian guardian.json --yes --node south")
+@click.argument("file", metavar="FILE", type=FILE)
+@click.option("--yes", is_flag=True, help="Do not ask; you have compared the appointment with the court's decision.")
+@writing
+def confirm_guardian(session: Session, file: Path, yes: bool) -> Answer:
+    """Attest a guardian as the second hospital, and send the appointment.
+
+    The command shows who may do what for whom, and asks. Compare it with the court's decision.
+    """
+    call, first = read_draft(session, file, AppointGuardian, "a guardian's appointment")
+    if call.body.payer != session.status.member:
+        detail = f"{file} is for {call.body.payer}, and this node belongs to {session.status.member}"
+        raise CareTraceError("second.not_yours", detail, exit_code=Exit.REFUSED)
+    if not yes:
+        _ask_court(session, call)
+    second = session.node.post_msgpack("/v1/sponsor", [call.body_bytes, [first]], _Signature).signature
+    started = time.monotonic()
+    send(session, call.body_bytes, [first, bytes.fromhex(second)])
+    return answer(session, call.id.hex(), started, _appointed)
+
+
+def _ask_court(session: Session, call: Transaction) -> None:
+    said: AppointGuardian = call.arguments
+    names = session.wallet.names_by_did
+    patient, guardian = encode_did(said.patient), encode_did(said.delegate)
+    told = {
+        # Court decisions name no DID. The guardian shows it, and a name in the wallet helps to compare.
+        "patient": [patient, *([names[patient]] if patient in names else [])],
+        "guardian": [guardian, *([names[guardian]] if guardian in names else [])],
+        "may": [DELEGATED.get(scope, scope) for scope in said.scopes],
+        "until": rfc3339(said.until_s * 1000),
+    }
+    confirm_second(told, "Does the court's decision say the same")
+
+
+def _appointed(committed: Receipt) -> dict[str, Any]:
+    event = committed.event(GuardianAppointed)
+    return {
+        "guardian": encode_did(event.delegate),
+        "attested_by": list(dict.fromkeys((event.other_member, event.member))),
+        "until": rfc3339(event.until_s * 1000),
+    }
+
+
+@patient.command(
+    "end-guardianship", example="caretrace patient end-guardianship --patient pia --guardian dora --node north"
+)
+@click.option("--patient", "patient_name", metavar="PATIENT", required=True, help="The patient.")
+@_guardian
+@writing
+def end_guardianship(session: Session, patient_name: str, guardian: str) -> Answer:
+    """End a guardian's rights, for the node's member. Each of the two hospitals that attested the guardian can do this.
+
+    The patient and the guardian use patient end-delegation instead. The guardian's consents and exclusions stay in
+    force. The command lists them, and says how to end each.
+    """
+    patient, delegate = find_did(session, patient_name), find_did(session, guardian)
+    ended = write(
+        session,
+        None,
+        "identity.end_guardianship",
+        EndGuardianship(parse_did(patient), parse_did(delegate)),
+        lambda committed: {"guardian": encode_did(committed.event(GuardianshipEnded).delegate)},
+        sponsored=True,
+    )
+    return with_what_stays(session, ended, patient, delegate, "--as WHO")
+
+
+# --- Links ------------------------------------------------------------------------------------------------------------
+
+
+class _LinkedPerson(msgspec.Struct):
+    member: str
+    sealing_key: Hex
+    delegates: list[Json] = []
+
+
+_other_keys = click.option("--with", "other", metavar="NAME", required=True, help="The other keys, such as pia@south.")
+_linking_patient = click.option("--as", "who", metavar="NAME", required=True, help="The patient.")
+
+
+@patient.command("link", example="caretrace patient link --as pia --with pia@south --node north")
+@_linking_patient
+@_other_keys
+@writing
+def link(session: Session, who: str, other: str) -> Answer:
+    """Tell your hospital and your delegates that other keys are yours too, so that they find your whole file.
+
+    Both keys sign. The exclusions of each file then apply to the other, and the hospitals that hold its records learn
+    of the link for that. Without an exclusion, nobody else learns of it: the ledger only shows that you sent sealed
+    data. To tell the other hospital yourself, create a link there too. Wait some time in between, or the times show
+    that both DIDs are yours.
+    """
+    from caretrace.keys.encryption import Same, make_link
+
+    key, second = session.key(who), session.wallet.key(other)
+    if key.did == second.did:
+        raise usage_error(
+            "--as and --with name the same keys", "--with the keys of another hospital, such as pia@south"
+        )
+    same = Same(session.genesis.chain_id, key.did, second.did)
+    seed = session.open(second)["signing"]
+    sealed = make_link(same, seed, second.signing_key, _link_readers(session, key.did))
+    return write(
+        session,
+        key,
+        "identity.link",
+        LinkIdentity(sealed),
+        lambda committed: {"link": IdKind.LINK.id(committed.event(IdentityLinked).link)},
+    )
+
+
+def _link_readers(session: Session, patient: bytes) -> list[bytes]:
+    """Return the keys of the patient, of their own hospital, and of those who act for them."""
+    person = session.node.get(f"/v1/people/{quote(encode_did(patient))}", _LinkedPerson)
+    keys = {part_of(each, "name", str): part_of(each, "encryption_key", Hex) for each in session.members()}
+    acting = [part_of(each, "delegate", str) for each in person.delegates]
+    delegates = [session.node.get(f"/v1/people/{quote(did)}", _LinkedPerson, keys="true").sealing_key for did in acting]
+    member = session.present_name(person.member)
+    hospital = [keys[member]] if member in keys else []
+    return [bytes.fromhex(reader) for reader in [person.sealing_key, *hospital, *delegates][:LINK_READERS]]
+
+
+@patient.command("links", example="caretrace patient links pia --as pia --node north")
+@click.argument("patient", metavar="PATIENT")
+@click.option(
+    "--as", "who", metavar="NAME", help="Whose key opens the links: the patient's, or a delegate's.  [the patient]"
+)
+@signing
+def links(session: Session, patient: str, who: str | None) -> Answer:
+    """List a patient's other keys, as far as your key can open the links."""
+    did = find_did(session, patient)
+    found = opened_links(session, did, who or patient)
+    fields = [{"link": each.link, "time": each.time, "other": other} for each, other in found]
+    rows = [
+        [each.link, each.time, session.wallet.shown(other) if other else "sealed to others"] for each, other in found
+    ]
+    return Answer({"patient": did, "links": fields}, table(["LINK", "SINCE", "ALSO"], rows, "no links"))
+
+
+@patient.command("unlink", example="caretrace patient unlink --as pia --with pia@south --node north")
+@_linking_patient
+@_other_keys
+@restricting
+def unlink(session: Session, who: str, other: str) -> Answer:
+    """End a link: your hospital then treats the two DIDs as different people. It may remember what it has seen."""
+    key, second = session.key(who), encode_did(session.wallet.did(other))
+    standing = [each.link for each, linked in opened_links(session, encode_did(key.did), who) if linked == second]
+    if not standing:
+        raise usage_error(f"{who} has no link to {other}", "list the links: caretrace patient links")
+    return write(
+        session,
+        key,
+        "identity.unlink",
+        UnlinkIdentity(IdKind.LINK.parse(standing[-1])),
+        lambda committed: {"link": IdKind.LINK.id(committed.event(IdentityUnlinked).link)},
+    )

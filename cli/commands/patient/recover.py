@@ -1,0 +1,189 @@
+"""``caretrace patient recover``: gives a new key to a patient who has lost theirs."""
+
+from dataclasses import replace
+from typing import Any
+from urllib.parse import quote
+
+import click
+
+from caretrace.client.errors import CareTraceError
+from caretrace.client.http import Json, part_of
+from caretrace.client.lookup import find_did
+from caretrace.client.receipts import Receipt
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339
+from caretrace.client.wallet import Key
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.protocol.people import (
+    ConfirmRecovery,
+    FinishRecovery,
+    KeyRotated,
+    ObjectToRecovery,
+    RecoveryChosen,
+    RecoveryConfirmed,
+    RecoveryEnded,
+    RecoveryStarted,
+    SetRecovery,
+    StartRecovery,
+)
+from cli.command import Answer, Noun
+from cli.commands.key import KeyHolder, give_key
+from cli.layout import facts, table
+from cli.lookup import with_names
+from cli.options import concerned, reading, restricting, signing, writing
+from cli.writing import AnswerFields, write
+
+_new_key = click.option(
+    "--new-key", metavar="WHO", required=True, help="The patient's new key: its DID (key show), or its name."
+)
+_party = click.option(
+    "--as", "who", metavar="NAME", required=True, help="Who signs: one of the people whom the patient has chosen."
+)
+
+
+@click.group(cls=Noun)
+def recover() -> None:
+    """Replace a patient's lost key with the help of two people. The patient can object for seven days."""
+
+
+@recover.command("set", example="caretrace patient recover set --party dora --party emil --as pia --node north")
+@click.option(
+    "--party",
+    "parties",
+    multiple=True,
+    required=True,
+    metavar="WHO",
+    help="One of two to five people, from at least two members.",
+)
+@click.option("--as", "who", metavar="NAME", help="The patient.  [the only key]")
+@writing
+def choose_helpers(session: Session, parties: tuple[str, ...], who: str | None) -> Answer:
+    """Choose the people who can replace your key if you lose it. Two from different members are needed."""
+    arguments = SetRecovery(tuple(parse_did(find_did(session, party)) for party in parties))
+    return write(session, session.only_key(who), "identity.set_recovery", arguments, _patient_of(RecoveryChosen))
+
+
+@recover.command("show", example="caretrace patient recover show pia --node north")
+@click.argument("patient", metavar="PATIENT")
+@reading
+@concerned
+def show_recovery(session: Session, patient: str) -> Answer:
+    """Show whom a patient has chosen, and pending recoveries."""
+    did = find_did(session, patient)
+    found = session.node.get(f"/v1/people/{quote(did)}", KeyHolder).recovery
+    fields = {"patient": did, **(found or {"parties": [], "under_way": []})}
+    wallet = with_names(session, part_of(fields, "parties", list[str]))
+    people = wallet.named({"patient": did, "parties": fields["parties"]})
+    rows = [
+        [
+            wallet.shown(encode_did(bytes.fromhex(each["new_key"]))),
+            wallet.shown(each["started_by"]),
+            each["confirmed_by"] and wallet.shown(each["confirmed_by"]),
+            *(each["finishes"], each["ends"]),
+        ]
+        for each in part_of(fields, "under_way", list[Json])
+    ]
+    columns = ["NEW KEY", "STARTED BY", "CONFIRMED BY", "READY AT", "EXPIRES"]
+    text = f"{facts(people.items())}\n\n{table(columns, rows, 'nobody is replacing the key')}"
+    return Answer(fields, text, shared_hospital_note(found))
+
+
+def shared_hospital_note(recovery: Json | None) -> str:
+    """Warn a patient if their helpers cannot replace a lost key any more; empty if they can."""
+    if not recovery or not (member := recovery.get("shared_hospital")):
+        return ""
+    return (
+        f"warning: all helpers belong to {member} now, so they cannot replace a lost key. "
+        "Choose somebody of another hospital: caretrace patient recover set"
+    )
+
+
+@recover.command(
+    "start", example="caretrace patient recover start did:key:z6Mk... --new-key did:key:z6Mn... --as dora --node west"
+)
+@click.argument("patient", metavar="PATIENT")
+@_new_key
+@_party
+@writing
+def start_recovery(session: Session, patient: str, new_key: str, who: str) -> Answer:
+    """Start a recovery: name the new key of a patient who lost theirs. First make sure that the patient is asking."""
+    key, did, named = session.key(who), find_did(session, patient), find_did(session, new_key)
+    arguments = StartRecovery(parse_did(did), parse_did(named))
+    started = write(session, key, "identity.start_recovery", arguments, _patient_of(RecoveryStarted))
+    if "patient" not in started.fields:
+        return started  # The user did not wait for the commit.
+    return replace(started, note=_second_step(session, key, did, named))
+
+
+def _second_step(session: Session, key: Key, patient: str, new_key: str) -> str:
+    """Say who confirms a new key after somebody has named it.
+
+    By mistake, both people may name the key. Nobody has confirmed it then, and the seven days never begin.
+    """
+    try:
+        found = session.node.get(f"/v1/people/{quote(patient)}", KeyHolder).recovery or {}
+    except CareTraceError:
+        found = {}  # The recovery has started, so an error here must not look as if it had not.
+    others = {each["started_by"] for each in found.get("under_way", []) if each["new_key"] == parse_did(new_key).hex()}
+    others.discard(encode_did(key.did))
+    confirm = f"caretrace patient recover confirm {patient} --new-key {new_key} --as"
+    if others:
+        who = " and ".join(map(session.wallet.shown, sorted(others)))
+        return f"{who} named this key before you. The seven days begin once you confirm it: {confirm} {key.name}"
+    return f"now a second person, from another hospital, confirms this key: {confirm} NAME"
+
+
+@recover.command(
+    "confirm",
+    example="caretrace patient recover confirm did:key:z6Mk... --new-key did:key:z6Mn... --as emil --node east",
+)
+@click.argument("patient", metavar="PATIENT")
+@_new_key
+@_party
+@writing
+def confirm_recovery(session: Session, patient: str, new_key: str, who: str) -> Answer:
+    """Confirm a recovery as the second person, from another member. The patient then has seven days to object."""
+    arguments = ConfirmRecovery(parse_did(find_did(session, patient)), parse_did(find_did(session, new_key)))
+    return write(session, session.key(who), "identity.confirm_recovery", arguments, _confirmed)
+
+
+@recover.command("object", example="caretrace patient recover object --as pia --node north")
+@click.option("--as", "who", metavar="NAME", help="The patient, whose key is not lost.  [the only key]")
+@restricting
+def object_to_recovery(session: Session, who: str | None) -> Answer:
+    """Stop a recovery, as the patient whose key is not lost."""
+    return write(
+        session, session.only_key(who), "identity.object_to_recovery", ObjectToRecovery(), _patient_of(RecoveryEnded)
+    )
+
+
+@recover.command("finish", example="caretrace patient recover finish did:key:z6Mk... --as pia-new --node north")
+@click.argument("patient", metavar="PATIENT")
+@click.option("--as", "who", metavar="NAME", required=True, help="The new key in this wallet.")
+@signing
+def finish_recovery(session: Session, patient: str, who: str) -> Answer:
+    """Finish a recovery with the new key, after the seven days; the node's member signs too.
+
+    The key file then contains the patient's DID. If the command is interrupted, run it again. The patient sees who may
+    still act for them, and the command that ends each right.
+    """
+    key = session.key(who)
+    call = FinishRecovery(parse_did(find_did(session, patient)), key.file.public["sealing"])
+
+    def finish() -> Json:
+        return write(session, key, "identity.finish_recovery", call, _recovered, sponsored=True).fields
+
+    return give_key(session, key, call.patient, finish)
+
+
+def _recovered(committed: Receipt) -> dict[str, Any]:
+    return {"patient": encode_did(committed.event(KeyRotated).person)}
+
+
+def _confirmed(committed: Receipt) -> dict[str, Any]:
+    event = committed.event(RecoveryConfirmed)
+    return {"patient": encode_did(event.patient), "finishes": rfc3339(event.finishes_ms)}
+
+
+def _patient_of(kind: type[Any]) -> AnswerFields:
+    return lambda committed: {"patient": encode_did(committed.event(kind).patient)}

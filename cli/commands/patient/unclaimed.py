@@ -1,0 +1,276 @@
+"""Commands for patients whom the hospital registers without a key: their objection, and the claim of their file."""
+
+import shlex
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, TypeVar, get_args
+from urllib.parse import quote
+
+import click
+import msgspec
+
+from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
+from caretrace.client.http import Hex, Json, part_of
+from caretrace.client.lookup import find_did
+from caretrace.client.sending import make_body, read_draft, send, write_draft
+from caretrace.client.session import Session
+from caretrace.client.wallet import Key
+from caretrace.keys.did import encode_did, is_did, parse_did
+from caretrace.protocol.people import FinishRecovery, IdentityEvidence
+from caretrace.protocol.transaction import LIFETIME_S_MAX, sign_body
+from cli.command import Answer, Verb
+from cli.commands.key import give_key
+from cli.layout import facts, printable, table
+from cli.options import FILE, any_case, reading, signing, user_name
+from cli.writing import answer, confirm_second, write
+
+_FILES = "/v1/patient-files"
+_ONLY_GUARD = "Your check of the person's identity is the only guard against an impostor"
+_STILL_OBJECTED = (
+    "The patient's objection stays in force: no emergency or declared treatment opens this file, and nothing is copied "
+    "into it. To end it: caretrace patient object NUMBER --withdraw"
+)
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+
+class _File(msgspec.Struct, kw_only=True):
+    patient: str
+    unclaimed: bool
+    second_member_needed: bool
+    objected: bool
+    name: str | None
+    birth_date: str | None
+    number: str | None
+
+
+class _Signature(msgspec.Struct):
+    signature: Hex
+
+
+def register_without_key(session: Session, number: str) -> Answer:
+    """Have the node register the patient with a number, unless they have a file."""
+    found = session.node.post(_FILES, {"numbers": [number]}, Json)
+    return Answer(found, facts(found.items()), "" if found["new"] else "this patient had a file already")
+
+
+# --- Objections -------------------------------------------------------------------------------------------------------
+
+
+@click.command("object", cls=Verb, example="caretrace patient object 4712 --node north")
+@click.argument("number", metavar="[SYSTEM|]NUMBER")
+@click.option("--withdraw", is_flag=True, help="The patient no longer objects.")
+@reading
+def object_to_file(session: Session, number: str, withdraw: bool) -> Answer:
+    """Note that a patient wants no file without a key. The node then does not register them.
+
+    If it has done so already, no emergency finds the file by name, and this hospital releases none of its records.
+    A claim of the file does not end the objection.
+    """
+    done = session.node.post(f"{_FILES}/objections", {"number": number, "withdraw": withdraw, "by": user_name()}, Json)
+    text = f"{'withdrawn' if withdraw else 'noted'} for {printable(done['number'])}"
+    if withdraw:
+        note = ""
+    elif done["unclaimed"]:
+        note = f"the file {done['patient']} exists, and is now closed; the patient can claim it, and ask for erasure"
+    elif done.get("closed"):
+        note = f"the file {done['patient']} is now closed, except to the patient and those whom they let in from now on"
+    elif done["patient"]:
+        note = "this patient has a key, so the objection changes nothing; they can use caretrace consent exclude"
+    else:
+        note = "" if done["known"] else "the node does not know this number yet: check that it is typed correctly"
+    if done.get("kept_by") == []:
+        note += "\nno other member has a copy of this yet: make a backup now, or a restoration may undo it"
+    return Answer(done, text, note.strip())
+
+
+@click.command("objections", cls=Verb, example="caretrace patient objections --node north")
+@reading
+def objections(session: Session) -> Answer:
+    """List the numbers of the patients who want no file without a key."""
+    found = session.node.get(f"{_FILES}/objections", Json)
+    rows = [[each["number"], each["time"], each["by"]] for each in part_of(found, "objections", list[Json])]
+    return Answer(found, table(["NUMBER", "NOTED", "BY"], rows, "nobody has objected"))
+
+
+# --- Checks of identity -----------------------------------------------------------------------------------------------
+
+
+def checking(*, required: bool) -> Callable[[F], F]:
+    """Add the options that say who has checked a person's identity, and by what."""
+    seen = click.Choice(get_args(IdentityEvidence), case_sensitive=False)
+    options = (
+        click.option("--seen", type=seen, required=required, help="What has shown who the person is."),
+        click.option("--checked-by", metavar="NAME", required=required, help="Who has checked it. The node stores it."),
+        click.option("--yes", is_flag=True, help="Do not ask; you have compared the person with the file."),
+    )
+    return lambda command: options[0](options[1](options[2](command)))
+
+
+def find_file(session: Session, typed: str) -> _File:
+    """Return the file of a patient who is given by DID, or by the hospital's number."""
+    if not is_did(typed):
+        search = {"number": typed, "by": user_name()}
+        found = part_of(session.node.post("/v1/patient-names/find", search, Json), "patients", list[Json])
+        dids = [each["patient"] for each in found if each["patient"]]
+        if len(dids) != 1:
+            detail = f"{len(dids) or 'no'} registered patients have the number {typed}"
+            raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="caretrace patient find")
+        typed = dids[0]
+    return session.node.get(_FILES, _File, patient=find_did(session, typed))
+
+
+def note_check(session: Session, file: _File, key: bytes, seen: str, checked_by: str, question: str) -> None:
+    """Show whose file it is, ask the ``question`` unless it is empty, and have the node store the check."""
+    if question and file.unclaimed:
+        told = {"name": file.name, "born": file.birth_date, "number": file.number, "file": file.patient}
+        confirm_second(told, f"{_ONLY_GUARD}. {question}")
+    check = {"patient": file.patient, "key": encode_did(key), "evidence": seen, "by": checked_by}
+    session.node.post(f"{_FILES}/checks", check, Json)
+
+
+def require_alone(file: _File) -> None:
+    """Refuse before anybody is asked, if one hospital cannot give this file away."""
+    if file.second_member_needed:
+        code, detail = "identity.second_member_needed", "another hospital has this patient's file, or records of them"
+        raise CareTraceError(code, detail, exit_code=Exit.REFUSED, hint=hint_for(code))
+
+
+@click.command("checks", cls=Verb, example="caretrace patient checks 4712 --node north")
+@click.argument("patient", metavar="NUMBER|DID")
+@reading
+def checks(session: Session, patient: str) -> Answer:
+    """List who at this hospital has checked the people who got a file that had no key."""
+    found = session.node.get(_FILES, Json, patient=find_file(session, patient).patient)
+    rows = [[each[name] for name in ("time", "by", "evidence", "key")] for each in part_of(found, "checks", list[Json])]
+    return Answer(found, table(["TIME", "CHECKED BY", "SEEN", "KEY OR GUARDIAN"], rows, "nobody was checked here"))
+
+
+# --- Claims -----------------------------------------------------------------------------------------------------------
+
+_new_key = click.option("--as", "who", metavar="NAME", required=True, help="The patient's new key in this wallet.")
+_IS_PATIENT = "Is the person in front of you this patient"
+
+
+@click.command(
+    "claim",
+    cls=Verb,
+    example="caretrace patient claim 4712 --as una --seen photo-id --checked-by 'Carla Roth' --node north",
+)
+@click.argument("patient", metavar="NUMBER|DID")
+@_new_key
+@checking(required=True)
+@click.option("--second", metavar="MEMBER", type=any_case, help="The other hospital, if two must sign.")
+@click.option("--for-second", "draft", metavar="FILE", type=FILE, help="Where to write what it signs.")
+@signing
+def claim(
+    session: Session,
+    patient: str,
+    who: str,
+    seen: str,
+    checked_by: str,
+    yes: bool,
+    second: str | None,
+    draft: Path | None,
+) -> Answer:
+    """Give a patient the file that the hospital has registered without a key, with its records and its whole trail.
+
+    Your check of the person's identity is the only guard against an impostor. After a mistake, use patient undo-claim.
+
+    The key must be new: caretrace key new. Its file then contains the patient's DID. If the command is interrupted, run
+    it again. If another hospital has records of the patient, two sign: the patient goes on with patient confirm-claim.
+    """
+    require_both(second, draft)
+    key, file = session.key(who), find_file(session, patient)
+    call = FinishRecovery(parse_did(file.patient), key.file.public["sealing"])
+
+    def check() -> None:
+        note_check(session, file, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
+
+    def finish() -> Json:
+        require_alone(file)
+        check()
+        return write(session, key, "identity.finish_recovery", call, lambda _: {}, sponsored=True).fields
+
+    _require_unused(session, key, call.patient)
+    if second is None or draft is None:
+        done = give_key(session, key, call.patient, finish)
+        return replace(done, note=f"{done.note}\n{_STILL_OBJECTED}".strip()) if file.objected else done
+    signers = [key.signing_key, *attesting_keys(session, second)]
+    check()
+    attest(session, make_body(session, second, signers, "identity.finish_recovery", call, LIFETIME_S_MAX), draft)
+    text = f"{draft} waits for {second}, for a day: caretrace patient confirm-claim {shlex.quote(draft.name)}"
+    return Answer({"status": "unsigned", "file": str(draft), "patient": file.patient, "member": second}, text)
+
+
+@click.command(
+    "confirm-claim",
+    cls=Verb,
+    example="caretrace patient confirm-claim claim.json --as una --seen photo-id --checked-by 'Dan Ott' --node south",
+)
+@click.argument("draft", metavar="FILE", type=FILE)
+@_new_key
+@checking(required=True)
+@signing
+def confirm_claim(session: Session, draft: Path, who: str, seen: str, checked_by: str, yes: bool) -> Answer:
+    """Sign the claim of a file as the second hospital, and send it. The patient brings the file and their new key.
+
+    Check the person's identity yourself: these two checks are the only guard against an impostor.
+    """
+    key, (call, first) = session.key(who), read_draft(session, draft, FinishRecovery, "the claim of a file", place=1)
+    did = call.arguments.patient
+    if call.body.payer != session.status.member:
+        detail = f"{draft} is for {call.body.payer}, and this node belongs to {session.status.member}"
+        raise CareTraceError("second.not_yours", detail, exit_code=Exit.REFUSED)
+    if (call.body.signers[0], call.arguments.sealing_key) != (key.signing_key, key.file.public["sealing"]):
+        raise CareTraceError("second.not_yours", f"{draft} is for another key than {who}", exit_code=Exit.REFUSED)
+
+    def finish() -> Json:
+        file = find_file(session, encode_did(did))
+        note_check(session, file, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
+        signatures = [sign_body(call.body_bytes, session.open(key)["signing"]), first]
+        last = session.node.post_msgpack("/v1/sponsor", [call.body_bytes, signatures], _Signature).signature
+        started = time.monotonic()
+        send(session, call.body_bytes, [*signatures, bytes.fromhex(last)])
+        return answer(session, call.id.hex(), started, lambda _: {}).fields
+
+    return give_key(session, key, did, finish)
+
+
+def _require_unused(session: Session, key: Key, patient: bytes) -> None:
+    """Refuse a key that is somebody's, before a check is noted and a second hospital is asked."""
+    try:
+        owner = session.node.get(f"/v1/people/{quote(encode_did(key.signing_key))}", Json, keys="true")["did"]
+    except CareTraceError as error:
+        if error.code != "identity.unknown":
+            raise
+        return
+    if owner != encode_did(patient):
+        hint = "claim the file with a new key (caretrace key new), then join the two: caretrace patient link"
+        detail = f"the key {key.name} is registered already"
+        raise CareTraceError("identity.key_in_use", detail, exit_code=Exit.REFUSED, hint=hint)
+
+
+# --- Two hospitals ----------------------------------------------------------------------------------------------------
+
+
+def require_both(second: str | None, draft: Path | None) -> None:
+    """Refuse ``--second`` without ``--for-second``, and the reverse."""
+    if (second is None) is not (draft is None):
+        raise usage_error("--second and --for-second require each other", "--second MEMBER --for-second FILE")
+
+
+def attesting_keys(session: Session, second: str) -> list[bytes]:
+    """Return the service keys of this node's member, and of the one that signs after it."""
+    if second == session.status.member:
+        raise CareTraceError("guardian.members", f"{second} is the hospital that signs first", hint="--second MEMBER")
+    other = part_of(session.node.get(f"/v1/members/{quote(second)}", Json), "service_key", Hex)
+    return [bytes.fromhex(session.status.service_key), bytes.fromhex(other)]
+
+
+def attest(session: Session, body: bytes, draft: Path) -> None:
+    """Have this node's member sign a call as the first of two, and write it to a file."""
+    signature = session.node.post_msgpack("/v1/guardians/attest", body, _Signature).signature
+    write_draft(draft, body, bytes.fromhex(signature))

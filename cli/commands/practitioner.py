@@ -1,0 +1,126 @@
+"""``caretrace practitioner``: enrols, lists and revokes a hospital's practitioners."""
+
+from urllib.parse import quote
+
+import click
+
+from caretrace.client.errors import usage_error
+from caretrace.client.http import Json, part_of
+from caretrace.client.lookup import fetch_all, find_did
+from caretrace.client.people import enrolment_call
+from caretrace.client.session import Session
+from caretrace.keys.did import encode_did
+from caretrace.protocol.codes import ROLES
+from caretrace.protocol.people import (
+    PractitionerRevoked,
+    RevokePractitioner,
+)
+from cli.command import Answer, Noun
+from cli.commands.patient.patient import show_person
+from cli.commands.staff import change_staff, check_staff_text
+from cli.layout import table
+from cli.options import any_case, concerned, reading, writing
+from cli.times import END, MOMENT
+from cli.writing import write, write_call
+
+
+@click.group(cls=Noun)
+def practitioner() -> None:
+    """Practitioners: enrolled by a member, in a role, for a time."""
+
+
+@practitioner.command("enrol", example="caretrace practitioner enrol ben --role physician --until 365d --node south")
+@click.argument("who", metavar="NAME")
+@click.option("--role", required=True, type=click.Choice(list(ROLES)), metavar="ROLE", help=f"{', '.join(ROLES)}.")
+@click.option("--from", "from_s", type=MOMENT, help="Start of the enrolment.  [now]")
+@click.option("--until", "until_s", type=END, default="365d", show_default=True, help="End of the enrolment.")
+@click.option("--name", metavar="TEXT", help="Their name in trails; see caretrace staff.")
+@writing
+def enrol(session: Session, who: str, role: str, from_s: int | None, until_s: int, name: str | None) -> Answer:
+    """Enrol a practitioner, for the node's member.
+
+    The practitioner and the node's member both sign.
+    """
+    if name is not None and not session.waits:
+        raise usage_error("--name cannot be combined with --no-wait", "name them later: caretrace staff name")
+    if name is not None:
+        check_staff_text(name)  # Before the enrolment, which would stay without the name.
+    call = enrolment_call(session, who, role, from_s, until_s)
+    enrolled = write_call(session, call, lambda made: {"practitioner": made.did})
+    if name is not None:
+        change_staff(session, names={enrolled.fields["practitioner"]: name})
+    return enrolled
+
+
+@practitioner.command("revoke", example="caretrace practitioner revoke ben --node south")
+@click.argument("who", metavar="PRACTITIONER")
+@writing
+def revoke(session: Session, who: str) -> Answer:
+    """End a practitioner's enrolment; their unused permits end too.
+
+    Only the member that enrolled them can do this.
+    """
+    arguments = RevokePractitioner(session.wallet.did(who, session.status.member))
+    return write(
+        session,
+        None,
+        "identity.revoke_practitioner",
+        arguments,
+        lambda committed: {"practitioner": encode_did(committed.event(PractitionerRevoked).practitioner)},
+        sponsored=True,
+    )
+
+
+@practitioner.command("list", example="caretrace practitioner list --node south")
+@click.option("--member", metavar="NAME", type=any_case, help="Who enrolled them.  [the node's member]")
+@reading
+def list_practitioners(session: Session, member: str | None) -> Answer:
+    """List a member's practitioners, the newest first."""
+    fields = fetch_all(session, "/v1/practitioners", "practitioners", member=member)
+    shown = session.wallet.shown
+    rows = [
+        [shown(str(p.get("did"))), p.get("role"), p.get("status"), p.get("valid_from"), p.get("valid_until")]
+        for p in part_of(fields, "practitioners", list[Json])
+    ]
+    nobody = f"{member or session.status.member} has no practitioners"
+    text = table(["PRACTITIONER", "ROLE", "STATUS", "FROM", "UNTIL"], rows, nobody)
+    return Answer(fields, text)
+
+
+@practitioner.command("patients", example="caretrace practitioner patients ben --node south")
+@click.argument("who", metavar="PRACTITIONER")
+@reading
+@concerned
+def list_patients(session: Session, who: str) -> Answer:
+    """List a practitioner's patients: those of the last 30 days, and those whose consents name the practitioner.
+
+    Patients whose consents name a whole hospital are listed once the practitioner has requested their records.
+    """
+    did = find_did(session, who)
+    fields = fetch_all(session, f"/v1/practitioners/{quote(did)}/patients", "patients", "after")
+    recent, named = (part_of(fields, name, list[Json]) for name in ("recent", "patients"))
+    known = {each["patient"] for each in recent}
+    rows = [
+        [session.wallet.shown(str(each["patient"])), each["member"], _reading_right(each), each.get("last")]
+        for each in (*recent, *(each for each in named if each["patient"] not in known))
+    ]
+    text = table(["PATIENT", "HOSPITAL", "MAY READ", "LAST ASKED FOR RECORDS"], rows, "no patients")
+    return Answer({"practitioner": did} | fields, text)
+
+
+def _reading_right(each: Json) -> str:
+    """Say until when a practitioner may read."""
+    if each["let_in"]:
+        return f"until {each['until']}" if each["until"] else "until it is revoked"
+    return f"emergency, until {each['emergency_until']}" if each.get("emergency_until") else "no"
+
+
+@practitioner.command("show", example="caretrace practitioner show ben --node south")
+@click.argument("who", metavar="PRACTITIONER")
+@reading
+def show_practitioner(session: Session, who: str) -> Answer:
+    """Show what the ledger says of a practitioner.
+
+    Patients can check whose code they have before they consent. Over the network, they get 20 strangers' names a day.
+    """
+    return show_person(session, who, choosing="true")

@@ -1,0 +1,1 @@
+"""``caretrace product``. Begin in ``product.py``."""

@@ -1,0 +1,192 @@
+"""``caretrace product import`` and ``product names``: the hospital's own table of what its products are called."""
+
+import re
+from collections.abc import Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import NamedTuple
+
+import click
+import msgspec
+
+from caretrace.answers.product import NAME_CHARS_MAX, Catalog, CatalogChanges, Product
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.session import Session
+from caretrace.protocol import gs1
+from cli.command import Answer, Verb
+from cli.import_files import Part, files_in, named_columns, read_parts, unreadable
+from cli.layout import facts, table
+from cli.options import reading
+from node.access_log.formats import Delivery, read_fields
+from node.access_log.intake import EventError, FormError, HeaderError, clean
+from node.config import LogSource
+
+PRODUCTS_MAX = 200_000
+_REFUSALS_SHOWN_MAX = 20
+_TITLES = {
+    "gtin": "gtin,gtin 14,gtin 13,gtin 12,gtin code,gtin ean,ean gtin,ean,ean 13,ean code,ean nr,ean nummer,code ean"
+    ",global trade item number,udi di,primary di,ntin,upc,cip13,barcode,bar code,strichcode,product code,produktcode",
+    "name": "product name,trade name,brand name,proprietary name,drug name,item name,article name,device name"
+    ",medicine,medication,drug,artikelbezeichnung,artikelname,produktname,produktbezeichnung,handelsname,präparat"
+    ",arzneimittel,bezeichnung,désignation,dénomination,libellé,name,nom,nombre,product description,item description"
+    ",description,beschreibung,product,produkt,article,artikel,item",
+    "strength": "strength,dose strength,dosage strength,stärke,staerke,wirkstärke,wirkstaerke,concentration"
+    ",konzentration,dosage,dose,dosis,dosierung",
+    "unit": "strength unit,unit of strength,dose unit,stärke einheit,einheit der stärke,unit,einheit",
+}
+"""The names that each field's column may have, the best first."""
+_NUMBER = re.compile(r"[0-9]+(?:[.,][0-9]+)*")
+_DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}.*")
+_UNIT = re.compile(
+    r"(?:%|(?:[mµμnuk]?g|mcg|\w*gram+s?|m?l|m?mol|meq|i\.? ?[eu]\.?|u|units?|[kmg]?bq|[mc]m)(?![a-z])).*"
+)
+_GTIN_SIGNS = re.compile(r"^\(01\)|[.,]00?$|[\s.,'-]")
+"""Matches what people and spreadsheets add to a GTIN's digits."""
+
+
+def product_of(values: Mapping[str, str]) -> Product:
+    """Return the product of a row.
+
+    Raises:
+        EventError: its GTIN or its name is missing, or a spreadsheet has damaged a value.
+    """
+    gtin, name = _gtin(values["gtin"]), clean(values["name"], NAME_CHARS_MAX)
+    if not name:
+        raise EventError("name", "it is missing")
+    strength, unit = (clean(values.get(field, ""), NAME_CHARS_MAX) for field in ("strength", "unit"))
+    if _DATE.fullmatch(strength):
+        raise EventError("strength", "the spreadsheet has made a date of it; format the column as text", strength)
+    if _NUMBER.fullmatch(strength):
+        # A workbook stores 5 % as 0.05, and a column "Unit" often has "box".
+        if not _UNIT.fullmatch(unit.lower()):
+            raise EventError("strength", "it has no unit; write it as text, such as 500 mg", strength)
+        strength = clean(f"{strength} {unit}", NAME_CHARS_MAX)
+    return Product(gtin=gtin, name=name, strength=strength or None)
+
+
+def _gtin(text: str) -> str:
+    if "e+" in text.lower():
+        raise EventError("gtin", "the spreadsheet has rounded it; format the column as text, and enter it again", text)
+    digits = _GTIN_SIGNS.sub("", text)
+    if not (digits.isascii() and digits.isdigit() and 8 <= len(digits) <= 14):
+        raise EventError("gtin", "it is not a number of 8 to 14 digits" if text else "it is missing", text)
+    try:
+        return gs1.gtin(digits.zfill(14))  # Zeros in front, which spreadsheets drop, do not change the check digit.
+    except gs1.Gs1Error:
+        raise EventError("gtin", "the check digit is wrong", text) from None
+
+
+class Refusal(NamedTuple):
+    """A row that was not stored, and why."""
+
+    where: str
+    field: str
+    value: str
+    reason: str
+
+
+class ProductTables:
+    """The products of some tables. A later table corrects an earlier one."""
+
+    def __init__(self, named: Mapping[str, str]) -> None:
+        """Use these titles for some columns, and the usual ones for the others."""
+        self._named = named
+        self._titles = {field: [named[field]] if field in named else each.split(",") for field, each in _TITLES.items()}
+        self.products: dict[str, Product] = {}
+        self.columns: dict[str, str] = {}
+        self.refusals: list[Refusal] = []
+        self.notes: list[str] = []
+
+    def read(self, path: Path) -> None:
+        """Read a file, or the files of a folder.
+
+        Raises:
+            CareTraceError: one is not a table of products, or they are too long.
+        """
+        for file in files_in(path):
+            try:
+                self.notes += read_parts(file, partial(self._read_part, file.name if path.is_dir() else ""))
+            except FormError as error:
+                raise unreadable(file, error) from None
+
+    def _read_part(self, name: str, part: Part) -> None:
+        delivery = Delivery(part.read, LogSource())
+        columns, rows = read_fields(delivery.lines(), self._titles, ("gtin", "name"))
+        if missing := [title for field, title in self._named.items() if field not in columns]:
+            raise HeaderError(f"the header has no column {missing[0]}")
+        self.columns |= columns
+        first, disputed = dict[str, tuple[str, Product]](), set[str]()
+        for line, values in rows:
+            where = ", ".join(filter(None, (name, part.sheet, line)))
+            try:
+                if isinstance(values, EventError):
+                    raise values
+                product = product_of(values)
+                earlier_line, earlier = first.setdefault(product.gtin, (line, product))
+                if earlier != product:
+                    disputed.add(product.gtin)
+                    why = f"{earlier_line} has it with another name or strength; neither is stored"
+                    raise EventError("gtin", why, values["gtin"])
+                self.products[product.gtin] = product
+            except EventError as error:
+                self.refusals.append(Refusal(where, error.element, error.value, error.reason))
+            if len(self.products) + len(self.refusals) > PRODUCTS_MAX:
+                raise FormError(f"it has more than {PRODUCTS_MAX} rows", "split the file")
+        for gtin in disputed:
+            del self.products[gtin]
+        if delivery.guess:
+            self.notes.append(
+                "the text is not UTF-8, and was read as Windows-1252; if names look wrong, save it as UTF-8"
+            )
+
+
+@click.command(
+    "import",
+    cls=Verb,
+    example="caretrace product import products.xlsx --node pharmacy\n"
+    "caretrace product import articles.csv --column name=Kurztext --dry-run --node pharmacy",
+)
+@click.argument("file", type=click.Path(path_type=Path))
+@click.option("--column", "columns", multiple=True, metavar="FIELD=TITLE", help="Name a column that is not recognised.")
+@click.option("--replace", "replaces", is_flag=True, help="Remove the products that the table does not have.")
+@click.option("--dry-run", is_flag=True, help="Show what would change, but store nothing.")
+@reading
+def import_products(session: Session, file: Path, columns: Sequence[str], replaces: bool, dry_run: bool) -> Answer:
+    """Store the names and strengths of products, which the pharmacy's pages show.
+
+    FILE is a table in xlsx or CSV, or a folder of such tables. It has columns for gtin and name, and perhaps for
+    strength and its unit. A row replaces the earlier one with its GTIN. Only this node stores the table. The exit code
+    is 1 if a row was refused.
+    """
+    tables = ProductTables(named_columns(columns, _TITLES))
+    tables.read(file)
+    products, refusals = list(tables.products.values()), tables.refusals
+    refused = table(("REFUSED", "FIELD", "VALUE", "WHY"), map(list, refusals[:_REFUSALS_SHOWN_MAX]), "")
+    if not products and not refusals:
+        raise CareTraceError(FormError.code, f"{file.name} has no products", exit_code=Exit.USAGE)
+    if replaces and refusals:
+        detail = (
+            f"nothing was replaced, because {refusals[0].where} was refused: {refusals[0].field}: {refusals[0].reason}"
+        )
+        raise usage_error(detail, "correct the table; --dry-run without --replace lists the refused rows")
+    wish = {"products": products, "replace": replaces, "dry_run": dry_run}
+    changes = msgspec.to_builtins(session.node.post("/v1/products/catalog", wish, CatalogChanges))
+    shown = changes | {
+        "refused": len(refusals),
+        "columns": [f"{field}={title}" for field, title in tables.columns.items()],
+    }
+    parts = [facts(shown.items()), refused, "Nothing was stored: this was a dry run." if dry_run else ""]
+    if "strength" not in tables.columns:
+        tables.notes.append("no column was recognised for the strength; if there is one: --column strength=TITLE")
+    fields = shown | {"columns": tables.columns, "dry_run": dry_run, "refusals": [each._asdict() for each in refusals]}
+    note = "\n".join(dict.fromkeys(tables.notes))
+    return Answer(fields, "\n\n".join(filter(None, parts)), note, Exit.ERROR if refusals else Exit.OK)
+
+
+@click.command("names", cls=Verb, example="caretrace product names --node pharmacy")
+@reading
+def names(session: Session) -> Answer:
+    """List the names and strengths that product import has stored."""
+    catalog = session.node.get("/v1/products/catalog", Catalog)
+    rows = [[each.gtin, each.name, each.strength] for each in catalog.products]
+    return Answer(msgspec.to_builtins(catalog), table(("GTIN", "NAME", "STRENGTH"), rows, "no products have a name"))

@@ -1,0 +1,328 @@
+"""``caretrace receipt``: small files that prove to anyone what happened, or what the ledger contains."""
+
+from collections.abc import Callable, Sequence
+from itertools import chain, count
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import part_of
+from caretrace.client.lookup import fetch_state_receipt, find_did, find_id, find_transaction, said_long_ago
+from caretrace.client.receipts import fetch_receipt
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339
+from caretrace.keys.did import parse_did
+from caretrace.keys.private_file import write_private
+from caretrace.protocol.block import EvidenceError, VoteType, verify_evidence
+from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.epochs import EPOCHS_BYTES_MAX, EpochError, load_epochs
+from caretrace.protocol.erasure_certificate import CERTIFICATE_BYTES_MAX, is_erasure_certificate, verify_erasure
+from caretrace.protocol.genesis import GENESIS_BYTES_MAX, GenesisError, load_file
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.members import EquivocationProven, Evidence
+from caretrace.protocol.product_state import PRODUCT_PROOF_BYTES_MAX, ProvenPack, is_product_proof, verify_product_proof
+from caretrace.protocol.receipt import (
+    STATE_KEY_BYTES_MAX,
+    Proven,
+    ReceiptError,
+    StateProven,
+    is_state_receipt,
+    verify_receipt,
+    verify_state_receipt,
+)
+from caretrace.protocol.study import SEALED_SINCE
+from cli.command import Answer, Noun, read_input
+from cli.layout import facts
+from cli.lookup import find_evidence
+from cli.options import FILE, INPUT, any_case, reading
+from node.access_log.lines import LINE_PROOF, Line, LogMismatchError, check_line, entry_of, is_line_proof
+
+_PERSON, _NAME = "PERSON", "NAME"
+# The state entries that have a receipt by name, and the parts of their keys (docs/spec/contracts/state.md).
+STATE_KEYS: dict[str, tuple[IdKind | str, ...]] = {
+    "access": (IdKind.ACCESS,),
+    "case": (IdKind.CASE,),
+    "consent": (IdKind.CONSENT,),
+    "delegation": (_PERSON, _PERSON),
+    "evidence": (IdKind.EVIDENCE,),
+    "exclusion": (IdKind.EXCLUSION,),
+    "holders": (IdKind.RECORD,),
+    "member": (_NAME,),
+    "members": (),
+    "participant": (IdKind.STUDY, _PERSON),
+    "person": (_PERSON,),
+    "proposal": (IdKind.PROPOSAL,),
+    "record": (IdKind.RECORD,),
+    "research-rule": (_PERSON,),
+    "sealed-rule": (_PERSON,),
+    "study": (IdKind.STUDY,),
+    "uses": (IdKind.CONSENT, _PERSON),
+    "validators": (),
+}
+
+
+@click.group(cls=Noun)
+def receipt() -> None:
+    """Receipts prove transactions and ledger entries to anybody."""
+
+
+@receipt.command("get", example="caretrace receipt get 5f3a9c --out read.receipt --node north")
+@click.argument("transaction", metavar="TXID", type=any_case)
+@click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [TXID.receipt]")
+@reading
+def get(session: Session, transaction: str, out: Path | None) -> Answer:
+    """Fetch a transaction's receipt, verify it, and store it in a file.
+
+    For evidence, you can give its own id (e-...) instead of the transaction's.
+    """
+    if transaction.startswith(IdKind.EVIDENCE.prefix):
+        transaction = part_of(find_evidence(session, transaction), "transaction", str)
+    found = find_transaction(session, transaction)
+    fetched = fetch_receipt(session, found)
+    place = out or Path(f"{found[:16]}.receipt")
+    write_private(place, fetched.data, replace=True)
+    fields = {**_proven(fetched.proven), "file": str(place), "bytes": len(fetched.data)}
+    return Answer(fields, facts(fields.items()))
+
+
+@receipt.command("line", example="caretrace receipt line pia 5f3a9c --out look.proof --node north")
+@click.argument("who", metavar="PATIENT")
+@click.argument("line", metavar="LINE", type=any_case)
+@click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [LINE.proof]")
+@reading
+def line_proof(session: Session, who: str, line: str, out: Path | None) -> Answer:
+    """Fetch the proof of one line in a hospital's access log, verify it, and store it in a file.
+
+    LINE is its id, or the first part of it, as caretrace audit patient --unfold shows it. The file shows this line and
+    the patient's hospital number, and no other line.
+    """
+    # Imported late: no other kind of receipt needs the access log.
+    from cli.own_log import AccessHistory
+
+    looks = AccessHistory(session, find_did(session, who), may_prompt=True)
+    entries = looks.fetch({}, (), with_linked=False).entries
+    found = {(each["member"], each["line"]) for each in entries if each["line"].startswith(line)}
+    if len(found) != 1:
+        hint = f"caretrace audit patient {who} --looks --unfold shows the ids"
+        code, exit_code = ("id.ambiguous", Exit.USAGE) if found else ("log.not_found", Exit.NOT_FOUND)
+        raise CareTraceError(code, f"{len(found)} lines of {who} begin with {line}", hint=hint, exit_code=exit_code)
+    member, whole = found.pop()
+    data = looks.proof(member, whole)
+    fields = _proven_line(data, session.verify)
+    if (fields["member"], fields["line"]) != (member, whole):
+        raise CareTraceError("receipt.invalid", "the node gave the proof of another line", exit_code=Exit.UNVERIFIED)
+    place = out or Path(f"{whole}.proof")
+    write_private(place, data, replace=True)
+    fields |= {"file": str(place), "bytes": len(data)}
+    return Answer(fields, facts(fields.items()))
+
+
+@receipt.command(
+    "state",
+    example="caretrace receipt state consent c-5f3a9c --out consent.receipt --node north\n"
+    "caretrace receipt state participant s-7d41e0 pia --out not-in-it.receipt --node north",
+)
+@click.argument("what", type=click.Choice([*STATE_KEYS, "key"]))
+@click.argument("names", metavar="[NAME]...", nargs=-1)
+@click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [WHAT-HEIGHT.receipt]")
+@reading
+def state(session: Session, what: str, names: tuple[str, ...], out: Path | None) -> Answer:
+    """Fetch a proof that the ledger has an entry, or does not have it.
+
+    It proves the state after the newest block, not after later ones. NAME is an id, the name of a person or member, or
+    the hexadecimal digits of a key (docs/spec/contracts/state.md). To prove that an entry does not exist, give its
+    complete id.
+    """
+    key = _state_key(session, what, names)
+    data, proven = fetch_state_receipt(session, key)
+    place = out or _place_for(data, f"{what}-{proven.header.height}")
+    write_private(place, data, replace=True)
+    fields = {**_proven_state(proven), "file": str(place), "bytes": len(data)}
+    notes = [said_long_ago(proven.header.time_ms, session.genesis)]
+    if what in ("participant", "research-rule") and proven.header.version >= SEALED_SINCE:
+        notes.append("This entry is only about public research rules. The patient may take part by a sealed one.")
+    return Answer(fields, facts(fields.items()), "\n".join(filter(None, notes)))
+
+
+def _place_for(data: bytes, stem: str) -> Path:
+    """Return a file for a proof, without replacing that of another entry at the same height."""
+    names = chain([stem], (f"{stem}-{number}" for number in count(2)))
+    places = (Path(f"{name}.receipt") for name in names)
+    return next(place for place in places if not place.exists() or place.read_bytes() == data)
+
+
+def _state_key(session: Session, what: str, names: Sequence[str]) -> bytes:
+    if what == "key":
+        try:
+            key = bytes.fromhex(names[0]) if len(names) == 1 else b""
+        except ValueError:
+            key = b""
+        if not 0 < len(key) <= STATE_KEY_BYTES_MAX:
+            raise usage_error(f"a key is one name: up to {2 * STATE_KEY_BYTES_MAX} hexadecimal digits")
+        return key
+    forms = STATE_KEYS[what]
+    if len(names) != len(forms):
+        expected = " ".join(form.name if isinstance(form, IdKind) else form for form in forms)
+        raise usage_error(f"{what} is named by {len(forms)}: {expected or 'nothing'}")
+    # Consents and exclusions are stored in the same table.
+    word = "consent" if what == "exclusion" else what
+    parts = [_key_part(session, form, name) for form, name in zip(forms, names, strict=True)]
+    return word.encode() + b"/" + b"".join(parts)
+
+
+def _key_part(session: Session, form: IdKind | str, name: str) -> bytes:
+    if isinstance(form, IdKind):
+        return form.parse(find_id(session, form, name))
+    return parse_did(find_did(session, name)) if form == _PERSON else any_case(name).encode()
+
+
+@receipt.command(
+    "verify",
+    example="caretrace receipt verify read.receipt --genesis genesis.json\n"
+    "caretrace receipt verify read.receipt --genesis genesis.json --epochs epochs.bin",
+)
+@click.argument("path", metavar="FILE", type=INPUT)
+@click.option("--genesis", metavar="FILE", type=INPUT, help="The network's genesis file.  [that of your wallet]")
+@click.option("--epochs", metavar="FILE", type=INPUT, help="The chain of epochs, if the validators have changed.")
+@reading
+def verify(session: Session, path: Path, genesis: Path | None, epochs: Path | None) -> Answer:
+    """Verify a receipt with its network's genesis file.
+
+    This works offline. A receipt from an epoch above 0 also needs the file from caretrace ledger export --epochs, which
+    is checked from genesis on. For evidence, the command shows who signed what, and checks both signatures.
+    scripts/verify_receipt.py does the same in one page of code.
+
+    The certificate of an erasure proves the DIDs of those who had read the record. Their names come from your wallet,
+    or with --node from the hospitals' staff lists.
+    """
+    try:
+        founded = load_file(read_input(genesis, GENESIS_BYTES_MAX) if genesis else _genesis_of(session))
+        known = load_epochs(read_input(epochs, EPOCHS_BYTES_MAX), founded) if epochs else None
+        data = read_input(path, max(CERTIFICATE_BYTES_MAX, PRODUCT_PROOF_BYTES_MAX))
+        if is_erasure_certificate(data):
+            # Imported late: it loads all commands for records.
+            from cli.commands.record.record import certified_fields, show_certificate, with_reader_names
+
+            proven = certified_fields(verify_erasure(data, founded, known))
+            if session.locator.node_option:
+                proven = with_reader_names(session, proven)
+            return Answer(proven, show_certificate(session.wallet, proven))
+        if is_state_receipt(data):
+            fields = _proven_state(verify_state_receipt(data, founded, known))
+        elif is_line_proof(data):
+            fields = _proven_line(data, lambda each: verify_receipt(each, founded, known))
+        elif is_product_proof(data):
+            fields = _proven_pack(verify_product_proof(data, founded, known))
+        else:
+            fields = _proven(verify_receipt(data, founded, known))
+    except (ReceiptError, GenesisError, EpochError, EvidenceError) as error:
+        # Without a file of epochs, the only possible error is that the receipt is from a later epoch.
+        lacks = epochs is None and isinstance(error.__context__, EpochError)
+        hint = "--epochs FILE, as caretrace ledger export --epochs writes it" if lacks else None
+        raise CareTraceError(
+            error.code, str(error), exit_code=Exit.UNVERIFIED, hint=hint, facts={"valid": False}
+        ) from None
+    return Answer(fields, facts(fields.items()))
+
+
+def _genesis_of(session: Session) -> bytes:
+    """Return the genesis file that the wallet has kept since it first used its network."""
+    pin = session.wallet.pin()
+    if pin is None:
+        raise usage_error(f"{session.wallet.folder} has not used a network yet", "--genesis FILE")
+    return pin.genesis.encode()
+
+
+def _proven(proven: Proven) -> dict[str, Any]:
+    return {
+        "valid": True,
+        "transaction": proven.transaction.id.hex(),
+        "method": proven.transaction.body.method,
+        "height": proven.header.height,
+        "time": rfc3339(proven.header.time_ms),
+        "status": proven.outcome.code,
+        "signers": list(proven.signers),
+        "quorum": proven.quorum,
+        "epoch": proven.header.epoch,
+        **_equivocation(proven),
+        **({"not_explained": f"of a newer kind: {', '.join(proven.unknown)}"} if proven.unknown else {}),
+    }
+
+
+def _proven_line(data: bytes, verify: Callable[[bytes], Proven]) -> dict[str, Any]:
+    """Check the proof of a line in a hospital's own log, and return what it proves."""
+    try:
+        proof = LINE_PROOF.decode(data)
+        sealed_ms = check_line(proof, verify)
+    except (DecodeError, LogMismatchError) as error:
+        hint = "if the validators have changed, give --epochs FILE" if "epoch" in str(error) else None
+        code = LogMismatchError.code
+        raise CareTraceError(code, str(error), exit_code=Exit.UNVERIFIED, hint=hint, facts={"valid": False}) from None
+    entry = entry_of(Line.of_row(proof.line), proof.seal, proof.name.text if proof.name else None, "")
+    entry.pop("actor_role", None)
+    about = {"number": proof.patient.text if proof.patient else None, "sealed": rfc3339(sealed_ms)}
+    return {"valid": True, "member": proof.member, **entry, **about}
+
+
+def _proven_state(proven: StateProven) -> dict[str, Any]:
+    value = proven.value
+    return {
+        "valid": True,
+        "key": proven.key.hex(),
+        "present": value is not None,
+        "value": None if value is None else value.hex(),
+        "fields": _fields(value),
+        "height": proven.header.height,
+        "time": rfc3339(proven.header.time_ms),
+        "signers": list(proven.signers),
+        "quorum": proven.quorum,
+        "epoch": proven.header.epoch,
+    }
+
+
+def _proven_pack(proven: ProvenPack) -> dict[str, Any]:
+    return {
+        "valid": True,
+        "gtin": proven.gtin,
+        "serial": proven.serial,
+        "lot": proven.lot,
+        "expiry": rfc3339(proven.expiry_s * 1000),
+        "maker": proven.maker,
+        "verdict": proven.verdict,
+        "reason": proven.reason,
+        "container": None if proven.container is None else IdKind.HOLDING.id(proven.container),
+        "height": proven.height,
+        "time": rfc3339(proven.time_ms),
+    }
+
+
+def _fields(value: bytes | None) -> Any:
+    """Return the fields of a value in the state, if it is more than bytes (docs/spec/contracts/state.md)."""
+    try:
+        return _hexed(msgspec.msgpack.decode(value)) if value else None
+    except msgspec.DecodeError:
+        return None
+
+
+def _hexed(value: Any) -> Any:
+    """Return a value of the state for JSON, with bytes in hexadecimal digits."""
+    if isinstance(value, list):
+        return [_hexed(each) for each in value]
+    return value.hex() if isinstance(value, bytes) else value
+
+
+def _equivocation(proven: Proven) -> dict[str, Any]:
+    """Describe evidence on the ledger: which member, and which two votes."""
+    evidence = proven.transaction.arguments
+    proved = [event for event in proven.outcome.events if isinstance(event, EquivocationProven)]
+    if not proved or not isinstance(evidence, Evidence):
+        return {}
+    verify_evidence(evidence, proven.header.chain_id)
+    place = f"in view {evidence.view} at height {evidence.height}"
+    votes = [
+        f"{VoteType(vote.kind).name} of block {vote.digest.hex()} {place}" for vote in (evidence.first, evidence.second)
+    ]
+    return {"equivocator": proved[0].member, "node_key": evidence.node_key.hex(), "first": votes[0], "second": votes[1]}

@@ -1,0 +1,1 @@
+"""``caretrace record``. Begin in ``record.py``."""

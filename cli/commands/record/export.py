@@ -1,0 +1,87 @@
+"""``caretrace record export``: writes a patient's records to a folder."""
+
+from pathlib import Path
+
+import click
+
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import Json
+from caretrace.client.lookup import find_did, find_id
+from caretrace.client.many_reads import ManyReads, WantedRecord
+from caretrace.client.provisions import category, purpose
+from caretrace.client.record_lists import fields_of, list_records, wait_for_ehrs, will_pass
+from caretrace.client.session import Session
+from caretrace.keys.did import encode_did
+from caretrace.protocol.ids import IdKind
+from cli.command import Answer, Verb
+from cli.layout import printable, table
+from cli.options import FOLDER, signing
+from cli.own_log import own_query
+from cli.progress import Progress
+from cli.record_files import write_record
+from cli.summary import Mark, Summary, counted
+
+
+@click.command(
+    "export",
+    cls=Verb,
+    example="caretrace record export --patient pia --category laboratory --purpose TREAT --as ben --out results "
+    "--node south",
+)
+@click.option("--patient", "who", metavar="PATIENT", required=True, help="Name or DID.")
+@click.option("--category", "categories", metavar="CODE", multiple=True, help="Only these records.  [all]")
+@click.option("--purpose", "code", metavar="CODE", help="What for, such as TREAT.  [PATRQT for your own records]")
+@click.option("--case", "case_id", metavar="CASE", help="In this emergency, which you have opened.")
+@click.option("--as", "reader", metavar="NAME", help="Who reads.  [the only key in the wallet]")
+@click.option("--out", metavar="FOLDER", type=FOLDER, required=True, help="Where to write them.")
+@signing
+def export_records(
+    session: Session,
+    who: str,
+    categories: tuple[str, ...],
+    code: str | None,
+    case_id: str | None,
+    reader: str | None,
+    out: Path,
+) -> Answer:
+    """Read all records of a patient that you may read, and write each to a file.
+
+    Of a corrected record, you get the newest version. Up to 64 records of a hospital share one permit. The patient's
+    trail shows each record.
+    """
+    key, did = session.only_key(reader), find_did(session, who)
+    if code is None and case_id is None and did == encode_did(key.did):
+        code = "PATRQT"
+    if (code is None) is (case_id is None):
+        raise usage_error("choose --purpose or --case", "--purpose CODE, or --case CASE")
+    named = set(map(category, categories))
+    query = own_query(session, key, did)
+    wait_for_ehrs(session, did, **query)
+    listed = list_records(session, did, **query)
+    notes = printable("\n".join(listed.notes()))
+    wanted = [
+        WantedRecord(str(each["record"]), str(each["custodian"]))
+        for each in listed.records
+        if each["newest"] == each["record"]
+        and each["servable"]
+        and (not named or named & set(each.get("categories") or [each["category"]]))
+    ]
+    if not wanted:
+        raise CareTraceError("record.not_found", "there is no such record of this patient that can be read", hint=notes)
+    out.mkdir(mode=0o700, parents=True, exist_ok=True)
+    case = find_id(session, IdKind.CASE, case_id) if case_id else None
+    reads = ManyReads(session, key, out.joinpath, purpose(code) if code else "", case)
+    came: list[Json] = []
+    with Progress("fetched", "records") as progress:
+        for record, read in write_record(out, reads.read(wanted)):
+            came.append({"record": record} | read)
+            progress.tell(len(came), len(wanted))
+    missing = [each for each in came if not each["file"]]
+    rows = [[each["record"], each["file"] or "-", each.get("bytes"), each.get("why") or "read"] for each in came]
+    text = table(["RECORD", "FILE", "BYTES", "WHAT CAME OF IT"], rows, "no records")
+    fields = {"out": str(out), "records": came, "missing": len(missing)} | fields_of(listed.gaps, listed.ehr_copies)
+    is_later = any(each["try_again"] for each in missing) or will_pass(listed.gaps)
+    done = Answer(fields, text, notes, exit_code=Exit.UNREACHABLE if is_later else Exit.REFUSED if missing else Exit.OK)
+    sentence = f"Wrote {len(came) - len(missing):,} of {counted(len(came), 'record')} to {out}."
+    failures = table(["RECORD", "NOT READ, BECAUSE"], [[each["record"], each["why"]] for each in missing], "")
+    return done.summarised(lambda: Summary(sentence, body=failures, mark=Mark.WARNING if notes else Mark.GOOD))

@@ -1,0 +1,1 @@
+"""``caretrace restore``. Begin in ``restore.py``."""

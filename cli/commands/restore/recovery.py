@@ -1,0 +1,177 @@
+"""The rest of ``restore --organisation-key``: gives a restored home its ledger and its vote, and lists what it lost.
+
+It runs the commands that an operator would type, so each step has the same checks and messages.
+"""
+
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+import click
+import msgspec
+
+from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.http import Json, Node, part_of
+from caretrace.keys.keyfile import load_key_file
+from caretrace.keys.private_file import write_private
+from cli.commands.status import LOSSES
+from cli.passphrases import Passphrases
+from cli.running import last_ending
+from node.config import Home, load_config
+
+REACH_S = 120.0
+"""How long the node may reach too few members, or make no progress."""
+_LOOK_S = 0.25
+_SETTLE_S = 3.0
+"""After it has caught up, the node needs this long to compare its files and its goods with the ledger."""
+_COMMAND = (sys.executable, "-P", "-m", "cli.main")
+
+
+class Begun(msgspec.Struct, frozen=True):
+    """What a second call needs to continue: the restored set, its node key, and what that set lacked."""
+
+    backup: str
+    node_key: str
+    ciphertexts: int
+    missing: dict[str, str]
+
+
+class Recovered(NamedTuple):
+    """The records that other members had, and what is lost: a name, and the reason or the advice."""
+
+    fetched: list[str]
+    lost: dict[str, str]
+
+
+def find_begun(home: Home) -> Begun | None:
+    """Return the recovery that was interrupted in a home; None if there is none."""
+    with suppress(FileNotFoundError, msgspec.DecodeError):
+        return msgspec.json.decode(_note_file(home).read_bytes(), type=Begun)
+    return None
+
+
+def begin(home: Home, backup: str, ciphertexts: int, missing: dict[str, str]) -> Begun:
+    """Note that a home was just restored."""
+    begun = Begun(backup, load_key_file(home.key_file).public["node"].hex(), ciphertexts, missing)
+    write_private(_note_file(home), msgspec.json.encode(begun), replace=True)
+    return begun
+
+
+def _note_file(home: Home) -> Path:
+    return home.path / "recovering.json"
+
+
+def passphrase_of(files: Sequence[Path], name: str, source: Passphrases) -> bytes | None:
+    """Ask for the passphrase of key files and check it, so that a wrong one fails before the long steps."""
+    return source.open_together([load_key_file(path) for path in files], name)[1]
+
+
+def recover(home: Home, begun: Begun, own: bytes | None, key: Path, of_key: bytes | None) -> Recovered:
+    """Run the node until it has new keys and has checked its records, and stop it again.
+
+    ``own`` is the passphrase of the node's keys, and ``of_key`` that of the organisation's ``key``.
+
+    Raises:
+        CareTraceError: a step has failed. The same command continues with that step.
+    """
+    if load_key_file(home.key_file).public["node"].hex() == begun.node_key:
+        _say("The node fetches the ledger from the other members.")
+        with _running(home, own):
+            _say("The organisation appoints new keys.")
+            secrets = {"--passphrase-file": own, "--organisation-passphrase-file": of_key}
+            _run(home, ("members", "rekey", "--key", str(key.resolve())), secrets)
+    _say("The node checks its records, and fetches those that other members have.")
+    with _running(home, own) as node:
+        report = _run(home, ("vault", "verify", "--fetch"), {})
+        time.sleep(_SETTLE_S)
+        status = node.get("/v1/status", Json)
+    lost = {str(each.get("record")): str(each.get("why")) for each in part_of(report, "damaged", list[Json])}
+    for duty in part_of(status, "duties", list[Json]) if "duties" in status else ():
+        if duty.get("kind") in {*LOSSES, "closed_in_doubt"} - {"records_missing"}:
+            lost[str(duty.get("what"))] = str(duty.get("do"))
+    _note_file(home).unlink()
+    return Recovered(part_of(report, "restored", list[str]), begun.missing | lost)
+
+
+def _say(words: str) -> None:
+    click.echo(words, err=True)
+
+
+@contextmanager
+def _started(
+    home: Home, words: Sequence[str], secrets: dict[str, bytes | None], output: int, errors: int
+) -> Iterator["subprocess.Popen[bytes]"]:
+    """Run a command for a home. Passphrases go through pipes, so that neither a disk nor ``ps`` sees them."""
+    with ExitStack() as stack:
+        command, pipes = [*_COMMAND, *words, "--home", str(home.path), "--json"], []
+        for option, secret in secrets.items():
+            if secret is not None:
+                reading, writing = os.pipe()
+                stack.callback(os.close, reading)
+                with open(writing, "wb") as pipe:
+                    pipe.write(secret + b"\r\n")
+                command += [option, f"/dev/fd/{reading}"]
+                pipes.append(reading)
+        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=errors, pass_fds=pipes)
+        stack.enter_context(process)
+        stack.callback(process.terminate)
+        yield process
+
+
+def _run(home: Home, words: Sequence[str], secrets: dict[str, bytes | None]) -> Json:
+    """Return the answer of a command, or raise its error."""
+    with _started(home, words, secrets, subprocess.PIPE, subprocess.DEVNULL) as process:
+        output, _ = process.communicate()
+    try:
+        answer = msgspec.json.decode(output, type=Json)
+    except msgspec.DecodeError:
+        answer = {"error": {"message": f"it has ended with exit code {process.returncode}"}}
+    if "error" in answer:
+        error = part_of(answer, "error", dict[str, str])
+        detail = f"{' '.join(words[:2])}: {error['message']}"
+        hint = "; ".join(filter(None, (error.get("hint"), "then run this command again: it continues here")))
+        code = Exit(process.returncode) if process.returncode in set(Exit) - {Exit.OK} else Exit.ERROR
+        raise CareTraceError(error.get("code", "system.error"), detail, hint=hint, exit_code=code)
+    return answer
+
+
+@contextmanager
+def _running(home: Home, passphrase: bytes | None) -> Iterator[Node]:
+    """Run the node of a home, from the moment at which it has the other members' blocks."""
+    config, log = load_config(home, os.environ), home.run_folder / "recovery.log"
+    home.run_folder.mkdir(mode=0o700, exist_ok=True)
+    with (
+        log.open("ab") as file,
+        _started(home, ("start",), {"--passphrase-file": passphrase}, file.fileno(), file.fileno()) as process,
+    ):
+        node = Node(config.name, home.socket(config), REACH_S)
+        progress, deadline, why = None, 0.0, "it does not answer"
+        while process.poll() is None:
+            status: Json = {}
+            with suppress(CareTraceError):
+                status = node.get("/v1/status", Json)
+                why = "; ".join(status.get("why_not", ()))
+            if status and _is_level(status):
+                yield node
+                return
+            if progress != (progress := (status.get("height"), why)):
+                deadline = time.monotonic() + REACH_S
+            if time.monotonic() > deadline:
+                hint = "see docs/operating/repair.md, Restore a backup; then run this command again"
+                raise CareTraceError("node.behind", why, hint=hint, exit_code=Exit.UNREACHABLE)
+            time.sleep(_LOOK_S)
+        if ending := last_ending(home):
+            raise CareTraceError(ending.code, ending.message, hint=ending.hint)
+        raise CareTraceError("node.not_running", f"the node has ended; {log} says why", exit_code=Exit.UNREACHABLE)
+
+
+def _is_level(status: Json) -> bool:
+    """Tell whether a node reaches a quorum, and has as many blocks as most of its peers."""
+    heights = sorted(peer["height"] for peer in status["peers"] if peer["connected"] and peer["height"] is not None)
+    has_quorum = status["quorum"]["have"] >= status["quorum"]["need"]
+    return bool(has_quorum and heights and status["height"] >= heights[(len(heights) - 1) // 2])

@@ -1,0 +1,149 @@
+"""``caretrace restore``: makes a home from a backup, or takes one file out of it."""
+
+import os
+import shlex
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+from pyrage.x25519 import Identity
+
+from caretrace.client.errors import usage_error
+from caretrace.keys.private_file import write_private
+from cli.command import Answer, Verb
+from cli.commands.backup import answer_with_damage
+from cli.home import as_owner, home_option, running_pid
+from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase
+from cli.passphrases import Passphrases
+from cli.progress import Progress
+from cli.session import home_of
+from node.backup.archive import load_key
+from node.backup.backups import TIME_FORMAT, RestoredHome, restore_file
+from node.backup.backups import restore as restore_set
+from node.backup.sets import Backups, restored_file
+from node.config import Home, load_config
+
+
+@click.command(
+    cls=Verb,
+    example="caretrace restore /backup/north --key north-backup.key --home /var/lib/caretrace\n"
+    "caretrace restore /backup/north --key north-backup.key --organisation-key north-organisation.key",
+)
+@click.argument("folder", metavar="FOLDER", type=INPUT_FOLDER)
+@click.option("--key", "key_file", metavar="FILE", type=FILE, required=True, help="The key that opens backups.")
+@click.option("--set", "name", metavar="NAME", help="The backup to restore.  [the newest]")
+@click.option("--home", metavar="DIR", type=FOLDER, help="Home folder to create; it must not exist, or be empty.")
+@click.option(
+    "--file", metavar="NAME", help="Only put this file back into a stopped node's home, such as trade/book.db."
+)
+@click.option(
+    "--organisation-key",
+    "cold",
+    metavar="FILE",
+    type=FILE,
+    help="Also fetch the ledger, appoint new keys with this key, and list what is lost.",
+)
+@click.option("--organisation-passphrase-file", "of_cold", metavar="FILE", type=FILE, help="File with its passphrase.")
+@click.option("--node-passphrase-file", "own", metavar="FILE", type=FILE, help="File with the node's passphrase.")
+@passphrase
+def restore(
+    folder: Path,
+    key_file: Path,
+    name: str | None,
+    home: Path | None,
+    file: str | None,
+    cold: Path | None,
+    of_cold: Path | None,
+    own: Path | None,
+    passphrases: Passphrases,
+) -> Answer:
+    """Restore a node's home from a backup.
+
+    When you start the node, it fetches the ledger from the other members, destroys records that were erased since, and
+    serves the others again. It votes once its organisation has appointed new keys. With --organisation-key, the command
+    does all that, fetches the records that other members have, and stops the node again.
+
+    If the command is interrupted, run it again. If something is lost, it shows what, with exit code 6.
+    """
+    place, backups = home_of(home), Backups(folder)
+    if cold and file:
+        raise usage_error("choose --file or --organisation-key")
+    if (of_cold or own) and not cold:
+        raise usage_error("the passphrases of the organisation and the node require --organisation-key FILE")
+    chosen = name or backups.newest()
+    identities = load_key(key_file, lambda: passphrases.of(key_file.name))
+    if file:
+        return _restore_file(backups, chosen, identities, place, file)
+    if cold:
+        sources = Passphrases(of_cold, "--organisation-passphrase-file"), Passphrases(own, "--node-passphrase-file")
+        return _recover(backups, chosen, identities, place, cold, *sources)
+    restored = _restore_home(backups, chosen, identities, place)
+    rekey = f"caretrace members rekey {home_option(place.path)} --key {restored.member}-organisation.key"
+    next_steps = {"start": f"caretrace start {home_option(place.path)}", "rekey": rekey}
+    fields = {
+        "backup": chosen,
+        "member": restored.member,
+        "home": str(place.path),
+        "ciphertexts": restored.blobs,
+        "next": next_steps,
+    }
+    words = (
+        f"Start it: {next_steps['start']}\nIt only follows, and has no vote, until its organisation appoints new keys: "
+        f"{rekey}\nThen restart it."
+    )
+    missing = restored.missing
+    if missing:
+        mend = f"caretrace vault verify --backup {shlex.quote(str(folder / 'vault'))} {home_option(place.path)}"
+        words += f"\nThen look for the missing records in the ciphertext of older backups: {mend}"
+    return answer_with_damage(fields, missing | restored.missing_files, words)
+
+
+def _restore_home(backups: Backups, name: str, identities: Sequence[Identity], home: Home) -> RestoredHome:
+    with Progress("restored", "ciphertexts") as progress:
+        restored = restore_set(backups, name, identities, home, progress.tell)
+    write_private(restored_file(home), f"{name}\n".encode(), replace=True)
+    return restored
+
+
+def _recover(
+    backups: Backups,
+    name: str,
+    identities: Sequence[Identity],
+    home: Home,
+    cold: Path,
+    of_cold: Passphrases,
+    of_node: Passphrases,
+) -> Answer:
+    # Imported late: it loads the commands that run a node.
+    from cli.commands.restore import recovery
+
+    cold_passphrase = recovery.passphrase_of([cold], cold.name, of_cold)
+    if (begun := recovery.find_begun(home)) is None:
+        restored = _restore_home(backups, name, identities, home)
+        begun = recovery.begin(home, name, restored.blobs, restored.missing | restored.missing_files)
+    member = load_config(home, os.environ).name
+    own = recovery.passphrase_of([home.key_file, *home.retired_key_files], f"the node {member}", of_node)
+    fetched, lost = recovery.recover(home, begun, own, cold, cold_passphrase)
+    start = f"caretrace start {home_option(home.path)}"
+    fields = {"backup": begun.backup, "member": member, "home": str(home.path), "ciphertexts": begun.ciphertexts}
+    since = datetime.strptime(begun.backup, TIME_FORMAT).replace(tzinfo=UTC)
+    words = (
+        f"Also lost, and not on the ledger, is what came after {since:%Y-%m-%d %H:%M} UTC: lines of the access log, "
+        "patients' names and numbers, new keys of labels and of staff, and goods that have arrived.\n"
+        f"The node has new keys, and is stopped. Start it, and make a backup: {start}"
+    )
+    return answer_with_damage(fields | {"fetched": len(fetched), "next": {"start": start}}, lost, words)
+
+
+def _restore_file(backups: Backups, newest: str, identities: Sequence[Identity], home: Home, name: str) -> Answer:
+    config = load_config(home, os.environ)
+    if running_pid(home):
+        raise usage_error(f"a node runs in {home.path}", f"caretrace stop {home_option(home.path)}")
+    with as_owner(home.path):
+        chosen, aside = restore_file(backups, newest, identities, home, config, name)
+    fields = {"backup": chosen, "member": config.name, "home": str(home.path), "file": name}
+    words = f"{name} lacks what came after that backup. Start the node, and type: caretrace health"
+    if aside:
+        words += f"\nThe file that was there is now {aside}. It may have personal data: remove it soon."
+    return answer_with_damage(fields, {}, words)

@@ -1,0 +1,1 @@
+"""``caretrace setup``. Begin in ``setup.py``."""

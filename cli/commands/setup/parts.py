@@ -1,0 +1,314 @@
+"""The parts of ``caretrace setup``. Each asks its questions, tests the answers, and only then saves them."""
+
+import json
+import os
+import sys
+from collections.abc import Iterable, Mapping, Sequence
+from importlib import import_module
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+from urllib.parse import urlsplit
+
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.keys.certificate_check import check_certificate
+from caretrace.keys.certificates import CertificateError, read_certificates, read_with_key
+from caretrace.keys.private_file import write_private
+from caretrace.keys.server_certificate import ServerCertificate
+from cli.commands.login import read_client_secret, visit
+from cli.commands.setup.gateway_command import BEHIND_PROXY, GatewayCommand
+from cli.commands.source import source_keys, try_searches
+from cli.home import as_owner
+from cli.passphrases import Passphrases
+from cli.questions import agrees, ask, say
+from cli.service import Service
+from cli.settings_file import Place, with_settings
+from node.config import Config, GatewaySettings, Home, load_config, parse_config, parse_host_port, without_default_port
+
+NONE = "none"
+_PROVIDERS = {"//login.microsoftonline.com/": "entra", "/adfs": "adfs", "/realms/": "keycloak"}
+_DISCOVERY = "/.well-known/openid-configuration"
+_TOKEN_MINUTES_MAX = 120
+_KEYS_FILE = Path("caretrace-jwks.json")
+_ALL_ADDRESSES = "0.0.0.0"  # noqa: S104 - the gateway serves the hospital's network.
+_ATNA_PORT = 6514
+
+Changes = dict[Place, object]
+
+
+class Setup:
+    """One run of ``setup``: the home, its gateway, and the answers that options have given."""
+
+    def __init__(self, home: Home, service: Service | None, options: Mapping[str, str | None]) -> None:
+        """Read the current settings."""
+        self.home, self.service, self.config = home, service, load_config(home, os.environ)
+        self.gateway = GatewayCommand(home, service, home.gateway_socket(self.config))
+        self.has_saved = False
+        self._options = {f"--{name.replace('_', '-')}": value for name, value in options.items() if value is not None}
+        self._earlier: dict[str, str] = {}
+
+    def option(self, name: str) -> str | None:
+        """Return an option that has no question."""
+        return self._options.get(name)
+
+    def ask(self, question: str, option: str, default: str | None = None) -> str:
+        """Return an option's value the first time, and else ask. The answer ``none`` is returned as empty."""
+        given = self._options.pop(option, None)
+        answer = ask(question, option, self._earlier.get(option, default)) if given is None else given
+        self._earlier[option] = answer
+        return "" if answer.lower() == NONE else answer
+
+    def ask_authority(self, whose: str, option: str, current: str) -> str:
+        """Return the file of a private authority; empty for a public one."""
+        current = current and str(self.home.resolve(current))
+        file = self.ask(f"File of the private authority that certifies {whose}", option, current or NONE)
+        return file and str(Path(file).expanduser().absolute())
+
+    def keep_authority(self, name: str, file: str) -> str:
+        """Copy an authority's certificate to where the services can read it."""
+        return file and str(self.gateway.keep(name, read_certificates(Path(file)).encode(), is_secret=False))
+
+    def tried(self, changes: Changes) -> Config:
+        """Return the settings as they would be.
+
+        Raises:
+            ConfigError: they would be invalid.
+        """
+        return parse_config(self._text(changes), os.environ)
+
+    def save(self, changes: Changes) -> None:
+        """Write changed settings, and the gateway's command."""
+        config, text = self.tried(changes), self._text(changes)
+        with as_owner(self.home.path):
+            write_private(self.home.config_file, text, replace=True)
+        self.config, self.has_saved = config, True
+        if config.gateway.url:
+            self.gateway.save()
+
+    def _text(self, changes: Changes) -> bytes:
+        def current(place: Place) -> object:
+            found: Any = self.config
+            for name in place:
+                found = found.get(name) if isinstance(found, dict) else getattr(found, name, None)
+            return found
+
+        new = {place: value for place, value in changes.items() if current(place) != value}
+        return with_settings(self.home.config_file.read_text("utf-8"), new).encode()
+
+
+def _in(table: str, **values: object) -> Changes:
+    return {(table, name): value for name, value in values.items()}
+
+
+def _report(checks: Iterable[Sequence[str]]) -> None:
+    """Show the checks that are not good.
+
+    Raises:
+        CareTraceError: one is bad.
+    """
+    found = [each for each in checks if each[1] != "good"]
+    first_bad = next((each for each in found if each[1] == "bad"), None)
+    for subject, state, detail, remedy in (each for each in found if each is not first_bad):
+        say(f"{'✗' if state == 'bad' else '!'} {subject}: {detail}\n  try: {remedy}")
+    if first_bad:
+        subject, _, detail, remedy = first_bad
+        raise CareTraceError("setup.failed", f"{subject}: {detail}", exit_code=Exit.UNHEALTHY, hint=remedy)
+
+
+def _require_address(setup: Setup) -> None:
+    if not setup.config.gateway.url:
+        raise CareTraceError("setup.no_address", "the gateway has no address yet", hint="caretrace setup address")
+
+
+# --- The address and its certificate ----------------------------------------------------------------------------------
+
+
+def set_address(setup: Setup) -> str:
+    """Set where staff reach the gateway, and the certificate that it shows them."""
+    gateway = setup.gateway
+    typed = setup.ask(
+        "Address for staff, such as https://fhir.north.example", "--url", setup.config.gateway.url or None
+    )
+    url = without_default_port((typed if "://" in typed else f"https://{typed}").lower().rstrip("/"))
+    changes = _in("gateway", url=url) | (_in("gateway", socket=gateway.get("--socket")) if gateway.service else {})
+    setup.tried(changes)
+    parts, had_certificate = urlsplit(url), bool(gateway.get("--certificate"))
+    question = f"Its certificate, as PEM or PFX ({NONE} if a proxy on this machine serves TLS)"
+    usual = gateway.get("--certificate") or (NONE if setup.config.gateway.url else None)
+    file = setup.ask(question, "--certificate", usual) if parts.scheme == "https" else ""
+    pem, found = _certificate(setup, Path(file).expanduser(), parts.hostname) if file else (b"", "")
+    try:
+        own_port = f"{_ALL_ADDRESSES if file else '127.0.0.1'}:{parts.port or (443 if file else 80)}"
+    except ValueError:
+        raise usage_error(f"{url} has no valid port") from None
+    is_same = url == setup.config.gateway.url and had_certificate == bool(file)
+    listen = own_port if file or parts.scheme == "http" else BEHIND_PROXY
+    listen = setup.option("--listen") or (is_same and gateway.get("--listen")) or listen
+    if parse_host_port(listen) is None:
+        raise usage_error(f"--listen {listen} is not of the form HOST:PORT")
+    gateway.set("--listen", listen)
+    gateway.set("--certificate", gateway.keep("gateway-tls.pem", pem, is_secret=True) if file else None)
+    gateway.set("--key", None)
+    setup.save(changes)
+    return f"Staff reach the gateway at {url}. It listens on {listen}{found}."
+
+
+def _certificate(setup: Setup, file: Path, host: str | None) -> tuple[bytes, str]:
+    """Return a certificate with its chain and key as PEM, and what was found about it."""
+    pem = read_with_key(
+        file,
+        lambda: Path(setup.ask("File with its private key", "--key", setup.gateway.get("--key") or None)).expanduser(),
+        lambda: _password(setup, file),
+    )
+    with TemporaryDirectory() as folder:
+        write_private(trial := Path(folder, "trial.pem"), pem, replace=False, is_durable=False)
+        try:
+            state, detail, remedy = check_certificate(ServerCertificate(trial), host)
+        except CertificateError:
+            raise CertificateError(f"the private key does not belong to the first certificate in {file}") from None
+    _report([("certificate", state, detail.replace(str(trial), str(file)), remedy)])
+    return pem, detail.replace(str(trial), ", with a certificate that") if state == "good" else ""
+
+
+def _password(setup: Setup, file: Path) -> bytes:
+    given = setup.option("--key-password-file")
+    if given:
+        return Passphrases(Path(given)).of(str(file))
+    return ask(f"Password for the key of {file.name}", "--key-password-file", is_secret=True).encode()
+
+
+# --- Logins -----------------------------------------------------------------------------------------------------------
+
+
+def set_login(setup: Setup) -> str:
+    """Connect the OpenID provider, with one real login."""
+    _require_address(setup)
+    old = setup.config.gateway
+    issuer = setup.ask("Address (issuer) of the login provider", "--issuer", old.issuer or None).removesuffix(
+        _DISCOVERY
+    )
+    preset = next((name for part, name in _PROVIDERS.items() if part in issuer), "")
+    ca = setup.ask_authority("the provider", "--issuer-ca", old.ca)
+    say(f"The provider needs a client with the redirect address {old.url}/login/back")
+    client = setup.ask("Client id", "--client-id", old.client_id or None)
+    changes = _in(
+        "gateway", issuer=issuer, preset=old.preset if issuer == old.issuer else preset, ca=ca, client_id=client
+    )
+    changes |= {} if old.issuer else _in("gateway", names=True)
+    secret = _client_secret(setup)
+
+    def complete(sample: Any) -> GatewaySettings:
+        changes.update(_from_login(setup, sample))
+        return setup.tried(changes).gateway
+
+    # Imported late, by name: it loads the library that reads tokens.
+    checks = import_module("node.runtime.login_checks")
+    say("Log in once, as a physician.")
+    report = checks.check_pages_login(setup.home, setup.tried(changes).gateway, secret, visit, complete)
+    if secret and report.is_client_refused:
+        other = "client_secret_basic" if old.client_auth == "client_secret_post" else "client_secret_post"
+        say(f"The provider has refused the client. Log in once more, to try {other}.")
+        changes |= _in("gateway", client_auth=other)
+        report = checks.check_pages_login(setup.home, setup.tried(changes).gateway, secret, visit, complete)
+    _report(report.checks)
+    file = setup.gateway.keep("client-secret", f"{secret}\n".encode(), is_secret=True) if secret else None
+    setup.gateway.set("--client-secret", file)
+    setup.save(changes | _in("gateway", ca=setup.keep_authority("login-ca.pem", ca)))
+    return f"Staff log in at {issuer}."
+
+
+def _client_secret(setup: Setup) -> str:
+    given, kept = setup.option("--client-secret"), setup.gateway.get("--client-secret")
+    if given is not None:
+        return "" if given == NONE else read_client_secret(Path(given))
+    question = f"Client secret (Enter: {'keep it' if kept else NONE})"
+    typed = ask(question, "--client-secret", "", is_secret=True)
+    return "" if typed == NONE else typed or read_client_secret(Path(kept) if kept else None)
+
+
+def _from_login(setup: Setup, sample: Any) -> Changes:
+    """Return the settings that a login shows to be necessary, and ask what its roles mean."""
+    old, changes = setup.config.gateway, _in("gateway", role_claim=sample.role_claim) if sample.role_claim else {}
+    if 0 < sample.token_minutes <= _TOKEN_MINUTES_MAX:
+        say(f"The provider's tokens last {sample.token_minutes} minutes.")
+        changes |= _in("gateway", token_minutes=sample.token_minutes)
+    if not sample.roles:
+        return changes
+    say(f"Your roles: {', '.join(sample.roles)}")
+    roles = _mapped(setup, old.roles, "physician", "Which role means physician", None)
+    if not any(roles.get(each) == "physician" for each in sample.roles):
+        raise usage_error(f"your login has no role that means physician, only {', '.join(sample.roles)}")
+    offices = _mapped(setup, old.offices, "desk", "Role of the registration desk", NONE)
+    offices = _mapped(setup, offices, "officer", "Role of the privacy officers", NONE)
+    return changes | _in("gateway", roles=roles, offices=offices)
+
+
+def _mapped(setup: Setup, old: Mapping[str, str], meaning: str, question: str, default: str | None) -> dict[str, str]:
+    """Ask for the provider's name of a role. It replaces the name that was offered; further ones stay."""
+    offered = next((name for name, each in old.items() if each == meaning), None)
+    name = setup.ask(question, f"--{meaning}", offered or default)
+    kept = {each: value for each, value in old.items() if each != offered or old.get(name) == meaning}
+    return kept | ({name: meaning} if name else {})
+
+
+# --- The EHR ----------------------------------------------------------------------------------------------------------
+
+
+def set_ehr(setup: Setup) -> str:
+    """Connect the EHR, and search it for a test patient."""
+    config, old = setup.config, setup.config.source
+    fhir = setup.ask("FHIR address of the EHR", "--ehr", old.fhir or NONE).rstrip("/")
+    if not fhir:
+        setup.save(_in("source", fhir=""))
+        return "The node reads no EHR."
+    vendor = setup.ask("Its vendor: epic, oracle-health, athenahealth or other", "--vendor", old.preset or "other")
+    changes = _in("source", fhir=fhir, preset="" if vendor.lower() == "other" else vendor.lower())
+    if vendor.lower() == "athenahealth":
+        changes |= _in("source", practice=setup.ask("Number of your practice", "--practice", old.practice or None))
+    ca = setup.ask_authority("the EHR", "--ehr-ca", old.ca)
+    question = "System of your patients' numbers, such as urn:oid:2.999.1"
+    changes["patient_number_system",] = setup.ask(question, "--number-system", config.patient_number_system or None)
+    setup.tried(changes)
+    write_private(_KEYS_FILE, json.dumps(source_keys(setup.home)[0], indent=2).encode() + b"\n", replace=True)
+    say(f"Register a client with the public keys in {_KEYS_FILE} at the EHR.")
+    changes |= _in("source", ca=ca, client_id=setup.ask("Its client id", "--ehr-client-id", old.client_id or NONE))
+    say("Emergencies can find patients who never registered. Settle the legal ground first: patients-without-a-key.md")
+    question = "Register patients without a key (yes or no)"
+    without_key = setup.ask(question, "--without-key", "yes" if config.register_without_key else "no").lower()
+    if without_key not in ("y", "yes", "n", "no"):
+        raise usage_error(f"{without_key!r} is neither yes nor no")
+    changes["register_without_key",] = without_key.startswith("y")
+    tested = try_searches(setup.home, setup.tried(changes), setup.ask("Number of a test patient", "--test-patient"))
+    say("\n".join(filter(None, (tested.text, tested.note))))
+    if tested.exit_code and not (sys.stdin.isatty() and agrees("Save this anyway? Readers are told of the gaps", "")):
+        raise CareTraceError("setup.failed", "some searches of the EHR fail", exit_code=Exit.UNHEALTHY)
+    setup.save(changes | _in("source", ca=setup.keep_authority("ehr-ca.pem", ca)))
+    return f"The node reads the EHR at {fhir}."
+
+
+# --- Audit messages ---------------------------------------------------------------------------------------------------
+
+
+def set_audit(setup: Setup) -> str:
+    """Receive the ATNA messages of one more system."""
+    _require_address(setup)
+    gateway = setup.gateway
+    if not (gateway.get("--atna-certificate") or gateway.get("--certificate")):
+        raise CareTraceError("setup.no_address", "the gateway has no certificate", hint="caretrace setup address")
+    sender = setup.ask("Name in the certificate of the system that sends, such as pacs.north.example", "--sender")
+    name = next((name for name, each in setup.config.log_sources.items() if each.client == sender), None)
+    name = name or sender.partition(".")[0]
+    name = sender if name in setup.config.log_sources and setup.config.log_sources[name].client != sender else name
+    changes: Changes = {("log_sources", name, "client"): sender}
+    setup.tried(changes)
+    file = setup.ask(
+        "File of the authorities that certify all senders", "--sender-ca", gateway.get("--atna-clients") or None
+    )
+    listen = setup.option("--atna") or gateway.get("--atna") or f"{_ALL_ADDRESSES}:{_ATNA_PORT}"
+    if parse_host_port(listen) is None or not file:
+        raise usage_error("ATNA requires an address of the form HOST:PORT, and the senders' authority")
+    gateway.set("--atna-clients", setup.keep_authority("atna-clients.pem", str(Path(file).expanduser())))
+    gateway.set("--atna", listen)
+    gateway.set("--atna-certificate", gateway.get("--atna-certificate") or gateway.get("--certificate"))
+    setup.save(changes)
+    return f"The gateway receives the audit messages of {sender} on {listen}."

@@ -1,0 +1,136 @@
+"""``caretrace setup``: connects a hospital's node with its staff, its login provider and its EHR."""
+
+import sys
+import time
+from collections.abc import Callable
+from dataclasses import asdict
+from pathlib import Path
+
+import click
+
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.http import Json
+from caretrace.keys.certificates import CertificateError
+from cli.command import Answer, Verb
+from cli.commands.doctor import Finding, dials, examine
+from cli.commands.setup.parts import Setup, set_address, set_audit, set_ehr, set_login
+from cli.founding.newcomer import await_readiness, session_with
+from cli.home import home_option
+from cli.options import FOLDER, Function, with_options
+from cli.questions import say
+from cli.service import home_and_service
+from cli.summary import Mark, Summary
+from node.config import ConfigError, parse_host_port
+
+_PARTS = {"address": set_address, "login": set_login, "ehr": set_ehr, "audit": set_audit}
+_USUAL = ("address", "login", "ehr")
+_OPTIONS = {
+    "address": (
+        ("--url", "URL", "The address at which staff reach the gateway."),
+        ("--certificate", "FILE", "Its certificate with the chain, as PEM or PFX; none behind a proxy."),
+        ("--key", "FILE", "The private key, if it is in another file."),
+        ("--key-password-file", "FILE", "File with the password of that key or PFX."),
+        ("--listen", "HOST:PORT", "Where the gateway listens.  [all addresses, the port of --url]"),
+    ),
+    "login": (
+        ("--issuer", "URL", "The OpenID provider."),
+        ("--issuer-ca", "FILE", "The private authority that certifies it, or none."),
+        ("--client-id", "ID", "The gateway's client there."),
+        ("--client-secret", "FILE", "File with that client's secret, or none."),
+        ("--physician", "ROLE", "The provider's role for physicians."),
+        ("--desk", "ROLE", "Its role for the registration desk, or none."),
+        ("--officer", "ROLE", "Its role for privacy officers, or none."),
+    ),
+    "ehr": (
+        ("--ehr", "URL", "The FHIR address of the EHR, or none."),
+        ("--vendor", "NAME", "epic, oracle-health, athenahealth or other."),
+        ("--practice", "NUMBER", "Your practice at athenahealth."),
+        ("--ehr-ca", "FILE", "The private authority that certifies the EHR, or none."),
+        ("--number-system", "SYSTEM", "The FHIR system of your patients' numbers."),
+        ("--ehr-client-id", "ID", "The node's client at the EHR, or none."),
+        ("--without-key", "yes|no", "Whether the node registers patients who have no key."),
+        ("--test-patient", "NUMBER", "The patient with whom the searches are tried."),
+    ),
+    "audit": (
+        ("--sender", "NAME", "The name in the certificate of a system that sends ATNA messages."),
+        ("--sender-ca", "FILE", "The authorities that certify all senders."),
+        ("--atna", "HOST:PORT", "Where the gateway receives them.  [all addresses, port 6514]"),
+    ),
+}
+_START_S, _LOOK_S = 60.0, 0.25
+
+
+def _answers(function: Function) -> Function:
+    options = (each for part in _OPTIONS.values() for each in part)
+    return with_options(function, *(click.option(name, metavar=kind, help=text) for name, kind, text in options))
+
+
+@click.command(cls=Verb, example="caretrace setup\ncaretrace setup address --certificate renewed.pfx")
+@click.argument("part", metavar="[address|login|ehr|audit]", type=click.Choice(list(_PARTS)), required=False)
+@click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
+@_answers
+def setup(part: str | None, home: Path | None, **options: str | None) -> Answer:
+    """Set up the gateway's address, the logins and the EHR; with audit, a system that reports its accesses.
+
+    The command asks, tests the answers, and saves each part that works. Name one part to change only that. Enter keeps
+    a value. At the end it restarts the services, and runs doctor. Exit code 8 if a check fails.
+    """
+    parts = (part,) if part else _USUAL
+    for other in _PARTS.keys() - parts:
+        if given := [name for name, _, _ in _OPTIONS[other] if options[name[2:].replace("-", "_")] is not None]:
+            raise usage_error(f"{given[0]} belongs to another part", f"caretrace setup {other}")
+    run = Setup(*home_and_service(home), options)
+    try:
+        for name in parts:
+            say(f"✓ {_until_it_works(_PARTS[name], run)}\n")
+    except (CareTraceError, ConfigError, OSError, KeyboardInterrupt, click.Abort):
+        if run.has_saved:
+            say("The parts with a ✓ are saved. They take effect when caretrace setup has come to its end.")
+        raise
+    return _apply(run)
+
+
+def _until_it_works(part: Callable[[Setup], str], run: Setup) -> str:
+    while True:
+        try:
+            return part(run)
+        except (CareTraceError, ConfigError, CertificateError, FileNotFoundError) as error:
+            if not sys.stdin.isatty() or getattr(error, "code", "") in ("setup.no_address", "service.failed"):
+                raise usage_error(str(error)) if isinstance(error, CertificateError) else error from None
+            hint = getattr(error, "hint", None)
+            say(f"✗ {error}" + (f"\n  try: {hint}" if hint else "") + "\n  Enter keeps an answer; Ctrl-C ends.\n")
+
+
+def _apply(run: Setup) -> Answer:
+    """Restart the services and check them; without services, say what to start."""
+    home, name, url = run.home, run.config.name, run.config.gateway.url
+    fields: dict[str, object] = {"home": str(home.path), "url": url or None, "restarted": run.service is not None}
+    if run.service is None:
+        steps = [f"Restart the node: caretrace stop {home_option(home.path)}, then start it again."]
+        steps += [f"Start the gateway: sh {run.gateway.script}"] if url else []
+        return Answer(fields | {"findings": []}, Summary(f"The settings of {name} are saved.", steps).text())
+    say("Restarting the services.")
+    run.service.restart()
+    await_readiness(home, _START_S)
+    findings = [*_start_gateway(run), *examine(home, lambda: session_with(home).node.get("/v1/status", Json))]
+    is_well = all(each.state != "bad" for each in findings)
+    found = "\n".join(
+        f"{each.subject}: {each.detail}\n  try: {each.try_this}" for each in findings if each.state != "good"
+    )
+    sentence = f"{name} runs, and its staff work at {url}." if url else f"{name} runs."
+    summary = Summary(sentence, body=found) if is_well else Summary(f"{name} has a problem.", body=found, mark=Mark.BAD)
+    fields["findings"] = [*map(asdict, findings)]
+    return Answer(fields, summary.text(), exit_code=Exit.OK if is_well else Exit.UNHEALTHY)
+
+
+def _start_gateway(run: Setup) -> list[Finding]:
+    service, place = run.gateway.service, parse_host_port(run.gateway.get("--listen"))
+    if not (service and place and run.config.gateway.url):
+        return []
+    service.restart()
+    deadline = time.monotonic() + _START_S
+    while not dials(*place):
+        if time.monotonic() > deadline:
+            return [Finding("gateway", "bad", f"nothing answers on port {place[1]}", f"journalctl -u {service.name}")]
+        time.sleep(_LOOK_S)
+    return []

@@ -1,0 +1,91 @@
+"""``caretrace staff``: the names that patients see for a hospital and its practitioners."""
+
+from typing import Any
+from unicodedata import category
+
+import click
+
+from caretrace.client.errors import usage_error
+from caretrace.client.http import Json
+from caretrace.client.lookup import find_did
+from caretrace.client.session import Session
+from cli.command import Answer, Noun
+from cli.layout import facts, table
+from cli.options import any_case, concerned, reading
+
+# What nodes accept (docs/spec/staff.md): control characters, and separators of lines and paragraphs, are refused.
+_STAFF_TEXT_MAX = 200
+_CONTROL = ("Cc", "Zl", "Zp")
+
+
+@click.group(cls=Noun)
+def staff() -> None:
+    """Staff lists: names for trails. They are not on the ledger."""
+
+
+@staff.command("name", example='caretrace staff name ben "Dr Ben Osei" --node south')
+@click.argument("who", metavar="PRACTITIONER")
+@click.argument("name")
+@reading
+def name_staff(session: Session, who: str, name: str) -> Answer:
+    """Set a practitioner's name in trails, for the node's member; an empty NAME removes it.
+
+    The node signs the list and sends it to the nodes of the other members. Everybody who has a key on this network can
+    ask for the name that belongs to a practitioner's code.
+    """
+    return change_staff(session, names={find_did(session, who): check_staff_text(name)})
+
+
+@staff.command(
+    "hospital",
+    example='caretrace staff hospital "South General" --ask "Privacy office, privacy@south.example" --node south',
+)
+@click.argument("name", required=False)
+@click.option("--ask", "contact", metavar="TEXT", help="Contact for patients who have a question about their trail.")
+@reading
+def name_hospital(session: Session, name: str | None, contact: str | None) -> Answer:
+    """Set the hospital's name in trails, and its contact for patients."""
+    if name is None and contact is None:
+        raise usage_error("there is nothing to set", "NAME, --ask TEXT, or both")
+    for text in filter(None, (name, contact)):
+        check_staff_text(text)
+    return change_staff(session, hospital=name, contact=contact)
+
+
+@staff.command("list", example="caretrace staff list --node south\ncaretrace staff list north --node south")
+@click.argument("member", type=any_case, required=False)
+@reading
+@concerned
+def list_staff(session: Session, member: str | None) -> Answer:
+    """List the names of a member's people, as this node knows them.
+
+    Without MEMBER it lists those of the node's member.
+    """
+    return _staff_answer(session, session.node.get("/v1/staff", Json, member=member))
+
+
+def change_staff(session: Session, **changes: Any) -> Answer:
+    """Change the staff list of the node's member, and answer with the whole list.
+
+    Raises:
+        CareTraceError: the node is not reachable, or refused the change.
+    """
+    return _staff_answer(session, session.node.post("/v1/staff", changes, Json))
+
+
+def check_staff_text(text: str) -> str:
+    """Return a name or a contact that a staff list can have.
+
+    Raises:
+        CareTraceError: it is too long, or has a tab or a line break.
+    """
+    if len(text) > _STAFF_TEXT_MAX or any(category(character) in _CONTROL for character in text):
+        raise usage_error(f"{text!r} has a tab or a line break, or more than {_STAFF_TEXT_MAX} characters")
+    return text
+
+
+def _staff_answer(session: Session, fields: Json) -> Answer:
+    rows = [[name, session.wallet.shown(did)] for did, name in fields["names"].items()]
+    about = facts((name, fields[name]) for name in ("member", "hospital", "contact"))
+    people = table(["NAME", "PRACTITIONER"], rows, "there are no names yet: caretrace staff name WHO NAME")
+    return Answer(fields, f"{about}\n\n{people}")

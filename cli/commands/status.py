@@ -1,0 +1,210 @@
+"""``caretrace status``: how a node and its network are doing."""
+
+import shutil
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+from typing import NoReturn
+
+import click
+
+from caretrace.answers.network import BlockSummary
+from caretrace.answers.status import Duty, Peer, Status
+from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.http import Json
+from caretrace.client.lookup import ask
+from caretrace.client.session import Session
+from caretrace.operations.node import BLOCKS, STATUS, BlocksQuestion
+from caretrace.operations.operation import NoQuestion
+from cli.command import Answer, Verb, safe_text, show, text_of
+from cli.layout import facts, is_terminal, table
+from cli.options import reading
+from cli.summary import Mark, Summary, ago, counted, listed, marked, when
+
+LOSSES = ("records_missing", "files_damaged")
+_WATCH_S = 1.0
+_SUMMARISED = {
+    *("name", "member", "network", "chain_id", "engine", "epoch", "membership", "height", "time_ms", "block_hash"),
+    *("state_root", "view", "primary", "validators", "voters", "peers", "quorum", "mempool", "ready", "release"),
+    *("protocol", "service_key", "encryption_key", "why_not", "warnings", "duties", "zone"),
+}
+"""The fields that the summary words, or leaves to --verbose. It lists all others, so also those of a newer node."""
+
+
+@click.command(cls=Verb, example="caretrace status --node north\ncaretrace status --watch")
+@reading
+@click.option("--watch", is_flag=True, help="Repeat every second. A terminal also shows members and the newest blocks.")
+@click.pass_context
+def status(ctx: click.Context, session: Session, watch: bool) -> Answer:
+    """Show a node's state, and why it is not ready."""
+    if watch and is_terminal() and not ctx.meta["as_json"]:
+        _watch(session)
+    while watch:
+        show(_answer(*ask_status(session)), "caretrace.status/1", as_json=ctx.meta["as_json"])
+        time.sleep(_WATCH_S)
+    found, fields = ask_status(session)
+    return _answer(found, fields).summarised(lambda: _summary(found, fields))
+
+
+def ask_status(session: Session) -> tuple[Status, Json]:
+    """Return the node's status."""
+    return ask(session, STATUS, NoQuestion())
+
+
+def _answer(found: Status, fields: Json) -> Answer:
+    told = {name: value for name, value in fields.items() if name not in ("peers", "duties")}
+    told["cannot_exchange_records_with"] = found.cannot_exchange_records_with or None
+    if protocol := found.protocol:
+        told["protocol"] = f"version {protocol.version}; this node supports up to version {protocol.newest}"
+        if protocol.upgrade:
+            told["protocol"] += f"; upgrade to version {protocol.upgrade.version} at {protocol.upgrade.at}"
+    due = table(["DUE", "DO"], [[each.what, each.do] for each in found.duties or ()], "")
+    return Answer(fields, "\n\n".join(filter(None, (facts(told.items()), peer_table(found.peers), due))))
+
+
+def peer_table(peers: Sequence[Peer]) -> str:
+    """Return the other members as a table."""
+    rows = [
+        [
+            *(each.name, f"through {each.via}" if each.via else each.connected, each.height, each.latency_ms),
+            *(each.release or None, each.newest_protocol if isinstance(each.newest_protocol, int) else None),
+            each.why or None,
+        ]
+        for each in peers
+    ]
+    return table(["PEER", "CONNECTED", "HEIGHT", "LATENCY MS", "RELEASE", "PROTOCOL", "WHY NOT"], rows, "no peers")
+
+
+def _summary(found: Status, fields: Json) -> Summary:
+    upgrade = found.protocol and found.protocol.upgrade
+    lines = [
+        *(marked(Mark.BAD, each) for each in found.why_not or ()),
+        *(marked(Mark.WARNING, each) for each in (*(found.warnings or ()), *_unconnected(found.peers))),
+        *map(duty_text, found.duties or ()),
+    ]
+    mark = Mark.BAD if not found.ready else Mark.WARNING if lines else Mark.GOOD
+    details = [
+        f"block {found.height:,}, {ago(time.time() - found.time_ms / 1000)}" if found.height else "no block yet",
+        f"{found.primary} leads" if found.primary else "",
+        "" if found.membership == "validator" else found.membership,
+        f"{counted(found.mempool, 'call')} pending" if found.mempool else "",
+        f"release {found.release}" if found.release else "",
+        f"protocol {found.protocol.version}" if found.protocol else "",
+        f"protocol {upgrade.version} from {when(upgrade.at)}" if upgrade else "",
+    ]
+    rest = facts((name, value) for name, value in fields.items() if name not in _SUMMARISED and value != [])
+    sentence = f"{found.name} is {'ready' if found.ready else 'not ready'}. {_votes(found)}"
+    return Summary(sentence, details, "\n\n".join(filter(None, ("\n".join(lines), rest))), mark)
+
+
+def _votes(found: Status) -> str:
+    have, need = found.quorum.have, found.quorum.need
+    voting = f"{have} of {counted(len(found.validators), 'hospital')} {'votes' if have == 1 else 'vote'}"
+    if have < need:
+        return f"{voting}, and a block needs {need}."
+    return f"{voting}, and {have - need or 'none'} may fail."
+
+
+def duty_text(duty: Duty) -> str:
+    """Describe a duty that needs attention."""
+    # The second line is often a command, so it is not wrapped.
+    return f"{marked(Mark.BAD if duty.kind in LOSSES else Mark.WARNING, duty.what)}\n  do: {duty.do}"
+
+
+def _unconnected(peers: Sequence[Peer]) -> list[str]:
+    return [
+        f"{each.name} is not connected{f': {each.why}' if each.why else ''}" for each in peers if not each.connected
+    ]
+
+
+# --- Watching ---------------------------------------------------------------------------------------------------------
+
+
+_HOME, _ERASE_LINE, _ERASE_BELOW = "\x1b[H", "\x1b[K", "\x1b[J"
+
+
+def _watch(session: Session) -> NoReturn:
+    """Redraw the screen every second. Once the node has answered, continue also while it is away."""
+    screen = _screen(session)
+    click.clear()
+    while True:
+        columns, rows = shutil.get_terminal_size()
+        # With NO_COLOR, echo would also remove the codes that move the cursor.
+        text = click.unstyle(screen) if click.get_current_context().color is False else screen
+        lines = "".join(f"{_ERASE_LINE}{line}\n" for line in _fitting(safe_text(text), columns, rows - 1))
+        click.echo(_HOME + lines + _ERASE_BELOW, nl=False, color=True)
+        time.sleep(_WATCH_S)
+        try:
+            screen = _screen(session)
+        except CareTraceError as error:
+            if error.exit_code is not Exit.UNREACHABLE:
+                raise
+            screen = marked(Mark.BAD, f"{error.message}. Still trying; Ctrl-C ends this.")
+
+
+def _fitting(screen: str, columns: int, rows: int) -> Iterator[str]:
+    """Yield the first lines, as many as fit. More would scroll the sentence out of sight."""
+    lines = screen.split("\n")
+    heights = [max(1, -(-len(click.unstyle(line)) // columns)) for line in lines]
+    if sum(heights) <= rows:
+        yield from lines
+        return
+    for line, height in zip(lines, heights, strict=True):
+        rows -= height
+        if rows < 1:
+            break
+        yield line
+    yield "(a larger window shows more)"
+
+
+def _screen(session: Session) -> str:
+    found, fields = ask_status(session)
+    own = [found.name, "this node", _role(found, found.name), found.height, None, found.release or None]
+    others = [
+        [each.name, _link(each), _role(found, each.name), each.height, each.latency_ms, each.release or None]
+        for each in found.peers
+    ]
+    members = table(["MEMBER", "LINK", "ROLE", "BLOCK", "LATENCY MS", "RELEASE"], [own, *others], "")
+    head = text_of(_answer(found, fields).summarised(lambda: _summary(found, fields)))
+    return f"{head}\n\n{members}\n\n{_newest_blocks(session)}"
+
+
+def _link(peer: Peer) -> str:
+    return f"through {peer.via}" if peer.via else "connected" if peer.connected else "not connected"
+
+
+def _role(found: Status, name: str) -> str:
+    if name not in found.validators:
+        return "observes"
+    if found.voters and name not in found.voters:
+        return "does not vote"
+    return "leads" if name == found.primary else "votes"
+
+
+def _newest_blocks(session: Session) -> str:
+    try:
+        blocks = ask(session, BLOCKS, BlocksQuestion())[0].blocks
+    except CareTraceError as error:
+        if error.exit_code is Exit.UNREACHABLE:
+            raise
+        # Older nodes have no such list, and only the operator may request it.
+        return marked(None, f"No blocks are shown: {error.message}")
+    rows = [
+        [
+            each.height,
+            ago(time.time() - datetime.fromisoformat(each.time).timestamp()),
+            f"{len(each.signers)} of {each.validators}",
+            _calls(each),
+        ]
+        for each in blocks
+    ]
+    return table(["BLOCK", "AGE", "SIGNED BY", "CALLS"], rows, "no block yet")
+
+
+def _calls(block: BlockSummary) -> str:
+    kinds = [
+        f"{count} {name}" for name, count in Counter(each.method.partition("/")[0] for each in block.calls).items()
+    ]
+    more = block.tx_count - len(block.calls)
+    return listed(kinds + [f"{more} {'more' if kinds else 'of other hospitals'}"] * (more > 0)) or "none"

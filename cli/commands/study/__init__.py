@@ -1,0 +1,1 @@
+"""``caretrace study``. Begin in ``study.py``."""

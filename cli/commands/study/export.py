@@ -1,0 +1,304 @@
+"""``caretrace study export``: fetches a study's data set from the hospitals, and keeps a folder up to date.
+
+The parts stay sealed in the folder until all are there, so an interrupted export continues and changes no table.
+"""
+
+import fcntl
+import os
+import shutil
+import time
+from bisect import bisect_right
+from collections import Counter
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from functools import cache, partial
+from heapq import merge
+from itertools import chain, groupby, islice
+from pathlib import Path
+from secrets import token_bytes
+from typing import TypeVar
+from urllib.parse import quote
+
+import msgspec
+
+from caretrace.answers.gaps import RecordGap
+from caretrace.client.errors import CareTraceError, Exit, hint_for
+from caretrace.client.fetching import asked_again
+from caretrace.client.http import Hex, Json, part_of
+from caretrace.client.sending import require_protocol
+from caretrace.client.session import Session
+from caretrace.client.times import rfc3339
+from caretrace.client.wallet import Key
+from caretrace.client.writing import commit
+from caretrace.keys.private_file import write_private
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, CohortPulled, PullCohort
+from cli.command import Answer
+from cli.commands.study.tables import NOTICE, DataSet
+from cli.layout import facts, printable
+from cli.progress import Progress
+from cli.sealed_research import opening, proven_service_key
+from node.research.sealed_views import LinesWritten, LockedViews, Part, PatientViews, Roll, open_signed, unlock_views
+
+T = TypeVar("T")
+M = TypeVar("M", LinesWritten, Roll, Part)
+
+RESUME_MS = 11 * 3600 * 1000
+"""Older parts are fetched again, because patients get new lines after 12 hours."""
+_STEPS = {LinesWritten: "lines", Roll: "roll", Part: "part"}
+
+
+class _Study(msgspec.Struct):
+    version: int
+    plan: Json
+
+
+class _Hospitals(msgspec.Struct):
+    hospitals: list[str]
+
+
+class _SealedAnswer(msgspec.Struct):
+    sealed: Hex
+
+
+class _Run(msgspec.Struct):
+    """An export that has begun: its nonce and time, and the patients and lines that its parts were built for."""
+
+    nonce: bytes
+    time_ms: int
+    lines: dict[str, int]
+
+
+class _Members:
+    """Asks the members through the researcher's node, and checks their answers."""
+
+    def __init__(self, session: Session, secrets: Mapping[str, bytes], study: str) -> None:
+        self._session, self._study = session, study
+        self._sealing = secrets["sealing"]
+        self._key_of = cache(partial(proven_service_key, session))
+        self._path = f"/v1/studies/{quote(study)}/export"
+
+    def hospitals(self, *, is_new: bool) -> list[str]:
+        """Return the hospitals that may have participants. For a new export, the node checks that enough take part."""
+        return self._session.node.get(self._path, _Hospitals, count="true" if is_new else None).hospitals
+
+    def fetch(self, member: str, form: type[M], nonce: bytes, **place: object) -> bytes:
+        question = {"member": member, "step": _STEPS[form], "nonce": nonce.hex(), **place}
+        ask = partial(self._session.node.post, self._path, question, _SealedAnswer)
+        return bytes.fromhex(asked_again(ask, self._session.timeout_s).sealed)
+
+    def open(self, member: str, sealed: bytes, form: type[M], nonce: bytes, place: int | str) -> M:
+        about = (self._session.genesis.chain_id, IdKind.STUDY.parse(self._study))
+        with opening():
+            message = open_signed(self._sealing, [self._key_of(member)], *about, sealed, form)
+        if isinstance(message, Part):
+            is_asked = message.after == place and (message.next is None or message.next > message.after)
+        else:
+            is_asked = message.start == place and (message.next is None or message.next > message.start)
+        if message.nonce != nonce or not is_asked:
+            raise CareTraceError("node.bad_answer", f"this is another answer of {member}", exit_code=Exit.UNVERIFIED)
+        return message
+
+    def pages(self, member: str, form: type[M]) -> Iterator[M]:
+        """Yield a hospital's answers about lines, or its roll, as they are now."""
+        nonce, start = token_bytes(16), 0
+        while True:
+            page = self.open(member, self.fetch(member, form, nonce, start=start), form, nonce, start)
+            yield page
+            if not isinstance(page.next, int):
+                return
+            start = page.next
+
+    def roll(self, hospitals: list[str]) -> tuple[dict[str, int | None], list[str]]:
+        """Return the time of each pseudonym's line, as in ``RollLine``, and the members that have records."""
+        lines, custodians = dict[str, int | None](), set[str]()
+        for page in (page for hospital in hospitals for page in self.pages(hospital, Roll)):
+            lines |= {line.pseudonym: line.line_ms for line in page.lines}
+            custodians.update(page.custodians)
+        return lines, sorted(custodians)
+
+
+class _Parts:
+    """The sealed parts of one export, in a folder."""
+
+    def __init__(self, members: _Members, folder: Path, lines: dict[str, int], time_ms: int) -> None:
+        """Continue the export in the folder, if it is recent and its parts cover all these lines."""
+        self._members, self._folder = members, folder
+        self.counts, self.names = Counter(fetched=0, kept=0), dict[str, str]()
+        self._gaps = Counter[tuple[str, ...]]()
+        run = self._stored_run()
+        if run is None or not 0 <= time_ms - run.time_ms <= RESUME_MS or not lines.items() <= run.lines.items():
+            run = _Run(token_bytes(16), time_ms, lines)
+            if folder.exists():
+                shutil.rmtree(folder)
+            folder.mkdir(mode=0o700)
+            write_private(folder / "run.json", msgspec.json.encode(run), replace=True)
+        self._nonce, self.time_ms = run.nonce, run.time_ms
+
+    def _stored_run(self) -> _Run | None:
+        try:
+            return msgspec.json.decode((self._folder / "run.json").read_bytes(), type=_Run)
+        except (FileNotFoundError, msgspec.DecodeError):
+            return None
+
+    def remove(self) -> None:
+        """Remove the parts, so that the next export begins again."""
+        shutil.rmtree(self._folder)
+
+    def fetch(self, custodians: list[str], pseudonyms: list[str]) -> None:
+        """Fetch the parts that are not here yet."""
+        with Progress("fetched", "patients") as progress:
+            for number, member in enumerate(custodians):
+                for part in self._of(member, self.counts):
+                    done = bisect_right(pseudonyms, part.next) if part.next else len(pseudonyms)
+                    progress.tell((number * len(pseudonyms) + done) // len(custodians), len(pseudonyms))
+                    self.names |= dict(part.names)
+                    self._gaps.update({(member, gap.cause, *gap.types): count for gap, count in part.gaps(member)})
+
+    @property
+    def incomplete(self) -> list[Json]:
+        """What the custodians may lack, and for how many participants. These may meet the criteria unnoticed."""
+        return [
+            {"member": member, "cause": cause, "types": types, "patients": count}
+            for (member, cause, *types), count in sorted(self._gaps.items())
+        ]
+
+    def patients(self, custodians: list[str]) -> Iterator[tuple[str, dict[str, LockedViews]]]:
+        """Yield each pseudonym with what the custodians have. Only one part of each custodian is in memory."""
+
+        def of(member: str) -> Iterator[tuple[str, str, LockedViews]]:
+            return ((each.pseudonym, member, each) for part in self._of(member, Counter()) for each in part.patients)
+
+        merged = merge(*map(of, custodians), key=lambda each: each[0])
+        for pseudonym, group in groupby(merged, key=lambda each: each[0]):
+            yield pseudonym, {member: locked for _, member, locked in group}
+
+    def _of(self, member: str, counts: Counter[str]) -> Iterator[Part]:
+        after: str | None = ""
+        while after is not None:
+            path, part = self._folder / f"{member}-{after}", None
+            # A part that was damaged on this disk is fetched again.
+            with suppress(FileNotFoundError, CareTraceError):
+                part = self._members.open(member, path.read_bytes(), Part, self._nonce, after)
+            counts["fetched" if part is None else "kept"] += 1
+            if part is None:
+                sealed = self._members.fetch(member, Part, self._nonce, after=after or None)
+                part = self._members.open(member, sealed, Part, self._nonce, after)
+                write_private(path, sealed, replace=True, is_durable=False)
+            yield part
+            after = part.next
+
+
+def export(session: Session, key: Key, study: str, out: Path, *, only_withdrawals: bool) -> Answer:
+    """Bring a folder up to date.
+
+    Raises:
+        CareTraceError: refused, a hospital does not answer, or the folder has other files.
+    """
+    require_protocol(session, EXPORT_SINCE)
+    secrets = session.open(key)
+    members = _Members(session, secrets, study)
+    with _own_folder(out):
+        data = DataSet(out, study)
+        if only_withdrawals:
+            data.require_tables()
+            lines, _ = members.roll(members.hospitals(is_new=False))
+            fields = data.keep_only(lines.keys(), rfc3339(int(time.time() * 1000)))
+        else:
+            try:
+                fields = _fetch(session, key, secrets, members, data)
+            except CareTraceError as error:
+                if error.code in ("study.not_open", "study.too_few") and data.has_tables:
+                    error.hint = "you can still remove the patients who have left: add --only-withdrawals"
+                raise
+    shown = ("study", "permitting", "patients", "records", "withdrawn_now")
+    left_out = [f"Left out: {count} {reason}." for reason, count in fields["left_out"].items()]
+    note = "\n".join([*_gap_words(fields.get("incomplete", [])), *left_out, NOTICE])
+    return Answer(fields | {"folder": str(out)}, facts((name, fields[name]) for name in shown), note)
+
+
+def _fetch(session: Session, key: Key, secrets: Mapping[str, bytes], members: _Members, data: DataSet) -> Json:
+    newest = session.node.get(f"/v1/studies/{quote(data.study)}", _Study)
+    data.require_version(newest.version)
+    asked = commit(session, key, secrets, "study.pull", PullCohort(IdKind.STUDY.parse(data.study), EXPORT_PAGE))
+    if asked.event(CohortPulled).version != newest.version:
+        raise _changed("the study has a new version")
+    hospitals = members.hospitals(is_new=True)
+    for hospital in hospitals:
+        with Progress(f"{hospital} has checked", "patients") as progress:
+            for page in members.pages(hospital, LinesWritten):
+                progress.tell(page.next or page.count, page.count)
+    roll, custodians = members.roll(hospitals)
+    first = {pseudonym: time_ms for pseudonym, time_ms in roll.items() if time_ms is not None}
+    if not all(first.values()):
+        raise _changed()
+    parts = _Parts(members, data.begin(newest.version) / "parts", first, asked.proven.header.time_ms)
+    parts.fetch(custodians, sorted(first))
+    # Ask last who still takes part, because a part may be hours old.
+    last = {
+        name: time_ms for name, time_ms in members.roll(hospitals)[0].items() if name in first and time_ms is not None
+    }
+    if not last.items() <= first.items():
+        raise _changed()
+    about = {"version": newest.version, "plan": newest.plan, "permitting": len(last), "incomplete": parts.incomplete}
+    criteria = len(part_of(newest.plan, "include", list[list[str]]))
+    patients = _unlocked(parts.patients(custodians), set(last), criteria)
+    if criteria:
+        patients = _at_least(session.genesis.parameters.study_count_min, patients, parts)
+    fields = data.replace(patients, parts.names, about | {"transactionTime": rfc3339(parts.time_ms)})
+    return fields | {"parts": dict(parts.counts)}
+
+
+def _unlocked(
+    patients: Iterator[tuple[str, dict[str, LockedViews]]], awaited: set[str], criteria: int
+) -> Iterator[tuple[str, dict[str, PatientViews]]]:
+    """Yield the participants who meet the criteria. Fail at the end if a participant was in no part."""
+    count = len(awaited)
+    with Progress("written", "patients") as progress:
+        for pseudonym, locked in patients:
+            if pseudonym in awaited:
+                awaited.remove(pseudonym)
+                progress.tell(count - len(awaited), count)
+                with opening():
+                    views = unlock_views(locked, criteria)
+                if views is not None:
+                    yield pseudonym, views
+    if awaited:
+        raise _changed()
+
+
+def _at_least(least: int, patients: Iterator[T], parts: _Parts) -> Iterator[T]:
+    """Yield the patients only if there are enough. The error does not say how many, or whether there are any."""
+    first = list(islice(patients, least))
+    if len(first) < least:
+        parts.remove()
+        detail = " ".join([f"fewer than {least} participants meet the criteria.", *_gap_words(parts.incomplete)])
+        raise CareTraceError("study.too_few", detail, hint="register a new version with wider criteria, or wait")
+    yield from chain(first, patients)
+
+
+def _gap_words(incomplete: list[Json]) -> list[str]:
+    gaps = ((each["patients"], msgspec.convert(each, RecordGap)) for each in incomplete)
+    return [printable(f"Incomplete for {count} of the participants: {gap.words()}.") for count, gap in gaps]
+
+
+def _changed(what: str = "a participant has changed their choices") -> CareTraceError:
+    return CareTraceError("study.export_changed", f"{what} during the export", hint=hint_for("study.export_changed"))
+
+
+@contextmanager
+def _own_folder(out: Path) -> Iterator[None]:
+    """Create the folder if it is missing, and keep other exports out. An empty one is removed again."""
+    is_new = not out.exists()
+    out.mkdir(mode=0o700, parents=True, exist_ok=True)
+    descriptor = os.open(out, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise CareTraceError("study.folder", f"another command is exporting to {out}", hint="wait for it") from None
+        yield
+    finally:
+        os.close(descriptor)
+        if is_new and not any(out.iterdir()):
+            out.rmdir()

@@ -1,0 +1,733 @@
+"""``caretrace study``: studies from registration to results."""
+
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from hashlib import file_digest
+from itertools import islice
+from pathlib import Path
+from secrets import SystemRandom, token_bytes
+from typing import Any, NamedTuple, get_args
+from urllib.parse import quote
+
+import click
+import msgspec
+
+from caretrace.answers.study import Study
+from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
+from caretrace.client.http import Hex, Json, part_of
+from caretrace.client.lookup import ask, find_did, find_id
+from caretrace.client.provisions import category
+from caretrace.client.receipts import Receipt
+from caretrace.client.session import Session
+from caretrace.client.wallet import Key
+from caretrace.client.writing import commit_each
+from caretrace.keys.did import encode_did, parse_did
+from caretrace.operations.operation import NoQuestion
+from caretrace.operations.study import ETHICS_BOARDS, STUDY, OneStudy
+from caretrace.protocol.consent import Exclude, ExclusionSet, Provision
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.study import (
+    CRITERIA_MAX,
+    CRITERION_TERMS_MAX,
+    PLAIN_PLAN,
+    POINTERS_TOGETHER,
+    RESULTS_BYTES_MAX,
+    WITHDRAWALS_MAX,
+    ApproveStudy,
+    CohortPulled,
+    Dates,
+    Plan,
+    PullCohort,
+    RegisterStudy,
+    RegisterWithPlan,
+    ReturnResults,
+    ReturnSealedResults,
+    StopStudy,
+    StudyApproved,
+    StudyRegistered,
+    StudyStopped,
+    StudyTerms,
+    StudyWithdrawn,
+    WithdrawFromStudy,
+    WithdrawSealed,
+    approval_digest,
+)
+from cli.command import Answer, Noun
+from cli.commands.study.terms import duo_options, duo_term, mondo_term
+from cli.layout import facts, short, table
+from cli.options import FILE, OnePerson, concerned, reading, restricting, signing, writing
+from cli.sealed_research import (
+    closed_note,
+    fetch_standing,
+    fetch_with_study,
+    is_sealing,
+    opening,
+    seal_withdrawal,
+    ticket_in,
+    view_of,
+)
+from cli.summary import Mark, Summary, when
+from cli.times import END, MOMENT
+from cli.writing import write
+
+
+def _digest_of(path: Path) -> bytes:
+    """Return the SHA-256 of a file.
+
+    Raises:
+        OSError: it cannot be read.
+    """
+    with path.open("rb") as file:
+        return file_digest(file, "sha256").digest()
+
+
+# --- caretrace study --------------------------------------------------------------------------------------------------
+
+
+_NOT_SEALED = (
+    "note: without a node, a withdrawal cannot be sealed, so the ledger will show the study. "
+    "To avoid that, first run caretrace outbox drop with the transaction below. Then withdraw at another node"
+)
+_ESTIMATED = (
+    "This is an estimate: hospitals count patients with sealed rules late and in groups, and do not subtract those who "
+    "leave. The study can have more participants, or fewer. Its researcher gets the true list: caretrace study pull"
+)
+
+_TEXT_LENGTH_MAX = 200
+
+signer_option = click.option("--as", "who", metavar="NAME", help="Who signs.  [the only key in the wallet]")
+patient_option = click.option("--patient", metavar="PATIENT", help="The patient.  [the signer]")
+
+
+class _Study(msgspec.Struct):
+    version: int
+    protocol: Hex
+    plan: Json | None = None
+
+
+@click.group(cls=Noun)
+def study() -> None:
+    """Studies, approved by an ethics board. The ledger enrols the participants."""
+
+
+@study.command(
+    "register",
+    example=(
+        "caretrace study register --as ren --permission HMB --modifier NPUNCU --category laboratory "
+        "--until 365d --protocol protocol.pdf --node south"
+    ),
+)
+@signer_option
+@duo_options
+@click.option(
+    "--protocol", metavar="FILE", type=FILE, required=True, help="The protocol; only its SHA-256 goes to the ledger."
+)
+@click.option("--from", "from_s", type=MOMENT, default="0s", help="Start of the study.  [now]")
+@click.option(
+    "--until", "until_s", type=END, required=True, help="End of the study: a time, the end of a day, or 365d from now."
+)
+@click.option("--of", "of_study", metavar="STUDY", help="Register a new version of this study.")
+@click.option(
+    "--include",
+    "criteria",
+    metavar="TERMS",
+    multiple=True,
+    help="Export only patients who meet one of these terms: icd10:E11*,sct:44054006 or age:40-79. Repeat it for AND.",
+)
+@click.option(
+    "--dates",
+    type=click.Choice(get_args(Dates), case_sensitive=False),
+    default=PLAIN_PLAN.dates,
+    show_default=True,
+    help="Move each patient's dates back by up to a year, give only years, or give them as they are.",
+)
+@click.option(
+    "--with-names", is_flag=True, help="Read stored records of those patients who agree to that for this study."
+)
+@writing
+def register(
+    session: Session,
+    who: str | None,
+    permission: str,
+    diseases: tuple[str, ...],
+    modifiers: tuple[str, ...],
+    categories: tuple[str, ...],
+    protocol: Path,
+    from_s: int,
+    until_s: int,
+    of_study: str | None,
+    criteria: tuple[str, ...],
+    dates: Dates,
+    with_names: bool,
+) -> Answer:
+    """Register a study as its researcher.
+
+    A new version (--of) starts without participants. It needs a new approval, and patients have to set their research
+    rule again. --include, --dates and --with-names are the study's plan, which needs protocol version 4.
+    """
+    if not categories:
+        raise usage_error("a study requires --category", "--category laboratory")
+    terms = StudyTerms(
+        permission=duo_term(permission),
+        diseases=tuple(map(mondo_term, diseases)),
+        modifiers=tuple(map(duo_term, modifiers)),
+        categories=tuple(map(category, categories)),
+        start_s=from_s,
+        end_s=until_s,
+        protocol=_digest_of(protocol),
+    )
+    before = IdKind.STUDY.parse(find_id(session, IdKind.STUDY, of_study)) if of_study else None
+
+    def made(committed: Any) -> dict[str, Any]:
+        event = committed.event(StudyRegistered)
+        return {"study": IdKind.STUDY.id(event.study), "version": event.version, "protocol": event.protocol.hex()}
+
+    plan = Plan(_criteria(criteria, terms.categories), dates, with_names)
+    if plan == PLAIN_PLAN:
+        done = write(session, session.only_key(who), "study.register", RegisterStudy(before, terms), made)
+    else:
+        done = write(session, session.only_key(who), "study.register/2", RegisterWithPlan(before, terms, plan), made)
+    note = "Tell participants what the study is about and whom to ask: caretrace study describe"
+    return replace(done, note=f"{done.note}\n{note}".strip())
+
+
+def _criteria(typed: Sequence[str], categories: Sequence[str]) -> tuple[tuple[str, ...], ...]:
+    """Read criteria, and refuse those that can match nobody."""
+    if not typed:
+        return ()
+    from node.research.criteria import CATEGORY_OF, parse_criterion
+
+    try:
+        criteria = tuple(map(parse_criterion, typed))
+    except ValueError as error:
+        raise usage_error(
+            f"--include: {error}", "icd10:E11*, sct:44054006, loinc:4548-4, sex:female, age:40-79"
+        ) from None
+    if len(criteria) > CRITERIA_MAX or max(map(len, criteria)) > CRITERION_TERMS_MAX:
+        raise usage_error(f"a study has at most {CRITERIA_MAX} criteria, each with {CRITERION_TERMS_MAX} terms")
+    for term in (term for criterion in criteria for term in criterion):
+        if (needed := CATEGORY_OF.get(term.partition(":")[0])) and needed not in categories:
+            raise usage_error(
+                f"{term} can match nobody, because the study does not read these records", f"--category {needed}"
+            )
+    return criteria
+
+
+@study.command(
+    "describe",
+    example='caretrace study describe s-mfrgg --title "Glucose in winter" --contact "Dr Ito, 030 1234" --node south',
+)
+@click.argument("study_id", metavar="STUDY")
+@click.option("--title", metavar="TEXT", help="The study's name.")
+@click.option("--summary", metavar="TEXT", help="What it wants to find out, in words that patients understand.")
+@click.option("--contact", metavar="TEXT", help="Whom participants ask.  [the hospital's contact]")
+@reading
+def describe(session: Session, study_id: str, **given: str | None) -> Answer:
+    """Tell participants what a study is about and whom to ask. Use the node of the member that leads it.
+
+    The member signs the texts and sends them to all nodes; they are not on the ledger. Each has at most 200 characters.
+    An empty text removes the earlier one.
+    """
+    texts = {name: " ".join(text.split()) for name, text in given.items() if text is not None}
+    if not texts:
+        raise usage_error("name what to change", "--title TEXT, --summary TEXT or --contact TEXT")
+    for name, text in texts.items():
+        if len(text) > _TEXT_LENGTH_MAX:
+            raise usage_error(f"--{name} has {len(text)} characters", f"at most {_TEXT_LENGTH_MAX}")
+    fields = session.node.post(
+        f"/v1/studies/{quote(find_id(session, IdKind.STUDY, study_id))}/description", texts, Json
+    )
+    return Answer(fields, facts((name, fields.get(name)) for name in ("study", *given)))
+
+
+@study.command("approve", example="caretrace study approve s-mfrgg --protocol protocol.pdf --as board --node east")
+@click.argument("study_id", metavar="STUDY")
+@click.option("--protocol", metavar="FILE", type=FILE, required=True, help="The protocol that the board has approved.")
+@click.option("--with-names", is_flag=True, help="Also approve that the study reads stored records, with names.")
+@signer_option
+@writing
+def approve(session: Session, study_id: str, protocol: Path, with_names: bool, who: str | None) -> Answer:
+    """Approve a study's newest version, as an ethics board.
+
+    The approval covers the study's plan: its criteria, dates and names. `study show` has it. The ledger then enrols all
+    patients whose research rule matches.
+    """
+    found = find_id(session, IdKind.STUDY, study_id)
+    newest = session.node.get(f"/v1/studies/{quote(found)}", _Study)
+    digest = _digest_of(protocol)
+    if digest.hex() != newest.protocol:
+        detail = (
+            f"{protocol} is not the protocol of version {newest.version}, whose SHA-256 is {newest.protocol[:16]}.."
+        )
+        raise CareTraceError("study.other_version", detail, hint="ask the researcher for the newest protocol")
+    shown = newest.plan or msgspec.structs.asdict(PLAIN_PLAN)
+    plan = part_of({"plan": [shown.get(name) for name in Plan.__struct_fields__]}, "plan", Plan)
+    if plan.names and not with_names:
+        raise usage_error("this study asks for records with names", "if the board has approved that, add --with-names")
+    return write(
+        session,
+        session.only_key(who),
+        "study.approve",
+        ApproveStudy(IdKind.STUDY.parse(found), newest.version, approval_digest(digest, plan)),
+        lambda committed: {"study": found, "version": committed.event(StudyApproved).version, "plan": shown},
+    )
+
+
+@study.command("stop", example="caretrace study stop s-mfrgg --as board --node east")
+@click.argument("study_id", metavar="STUDY")
+@signer_option
+@restricting
+def stop(session: Session, study_id: str, who: str | None) -> Answer:
+    """Stop a study permanently, as an ethics board or its researcher. This also ends its permits."""
+    found = IdKind.STUDY.parse(find_id(session, IdKind.STUDY, study_id))
+    return write(
+        session,
+        session.only_key(who),
+        "study.stop",
+        StopStudy(found),
+        lambda committed: {"study": IdKind.STUDY.id(committed.event(StudyStopped).study)},
+    )
+
+
+@study.command("withdraw", example="caretrace study withdraw s-mfrgg --as pia --node north")
+@click.argument("study_id", metavar="STUDY")
+@patient_option
+@signer_option
+@restricting
+def withdraw(session: Session, study_id: str, patient: str | None, who: str | None) -> Answer:
+    """Withdraw from all versions of a study, as a patient.
+
+    If your rule is sealed and the study has not read your records, the ledger does not show which study you leave.
+    A guardian or delegate gives --patient and --as. That excludes the study, and the ledger shows which one it is.
+    """
+    key, sealed = session.only_key(who or patient), None
+    if ward := ward_of(session, key, patient, who):
+        return exclude_research(session, key, ward, IdKind.STUDY.parse(find_id(session, IdKind.STUDY, study_id)))
+    if is_sealing(session):
+        try:
+            sealed = _sealed_withdrawal(session, key, study_id)
+        except CareTraceError as error:
+            if not session.note_unreachable(error):
+                raise
+            click.echo(_NOT_SEALED, err=True)
+    if sealed:
+        left, call = sealed
+        return write(session, key, "study.withdraw/2", call, lambda _: {"study": left})
+    found = IdKind.STUDY.parse(find_id(session, IdKind.STUDY, study_id))
+    return write(
+        session,
+        key,
+        "study.withdraw",
+        WithdrawFromStudy(found),
+        lambda committed: {"study": IdKind.STUDY.id(committed.event(StudyWithdrawn).study)},
+    )
+
+
+def ward_of(session: Session, key: Key, patient: str | None, who: str | None) -> bytes | None:
+    """Return the patient whom a command names, if that is not its signer."""
+    if patient is None or who in (None, patient):
+        return None
+    did = parse_did(find_did(session, patient))
+    return None if did == key.did else did
+
+
+def exclude_research(session: Session, key: Key, ward: bytes, *studies: bytes) -> Answer:
+    """Close another person's file to some studies, or to all. Only its patient can sign a rule or a withdrawal."""
+    provision = Provision(effect="deny", studies=studies, purposes=("HRESCH",))
+    done = write(
+        session,
+        key,
+        "consent.exclude",
+        Exclude(provision, False, ward),
+        lambda made: {"exclusion": IdKind.EXCLUSION.id(made.event(ExclusionSet).exclusion)},
+    )
+    note = "This overrides the patient's rule and consents. To undo it: caretrace consent end-exclusion"
+    return replace(done, note=f"{done.note}\n{note}".strip())
+
+
+def _sealed_withdrawal(session: Session, key: Key, study_id: str) -> tuple[str, WithdrawSealed] | None:
+    """Return the study and the call; None if the withdrawal must name the study, or has nothing to hide."""
+    session.require_node()
+    file, filed = fetch_with_study(session, key.did, study_id)
+    if file.rule is None or filed.is_named:
+        return None
+    # A new key opens nothing here. A second withdrawal does no harm, but waiting for the hospital would.
+    choices = file.open([session.open(key)["sealing"]], session.genesis.chain_id)
+    earlier = choices.withdrawn if choices else {}
+    if filed.study in earlier:
+        code = "study.already_withdrawn"
+        raise CareTraceError(
+            code, f"{key.name} has already withdrawn from this study", field="study", hint=hint_for(code)
+        )
+    if len(file.rule.choices) > WITHDRAWALS_MAX:
+        click.echo(f"note: only {WITHDRAWALS_MAX} withdrawals can be sealed. The ledger will show the study", err=True)
+        return None
+    return IdKind.STUDY.id(filed.study), WithdrawSealed(seal_withdrawal(session, key, filed.study, earlier))
+
+
+@study.command("list", example="caretrace study list --node north")
+@click.option(
+    "--limit", metavar="N", type=click.IntRange(1, 1000), default=100, show_default=True, help="Rows at most."
+)
+@reading
+def list_studies(session: Session, limit: int) -> Answer:
+    """List studies, the newest first."""
+    found = list(islice(all_studies(session), limit))
+    rows = [
+        [each.study, each.status, each.member, each.version, each.permission, each.categories, each.end, each.title]
+        for each in part_of({"studies": found}, "studies", list[Study])
+    ]
+    columns = ["STUDY", "STATUS", "MEMBER", "VERSION", "PERMISSION", "CATEGORIES", "END", "TITLE"]
+    return Answer({"studies": found}, table(columns, rows, "no studies"))
+
+
+@study.command("show", example="caretrace study show s-mfrgg --node north")
+@click.argument("study_id", metavar="STUDY")
+@reading
+def show(session: Session, study_id: str) -> Answer:
+    """Show the newest version of a study."""
+    found, fields = ask(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
+    shown = Answer(fields, facts(fields.items()), _ESTIMATED if found.participants_estimated else "")
+    said = ("study", "status", "title", "version", "start", "end", "height", "time")
+    rest = session.wallet.named({name: value for name, value in fields.items() if name not in said and value != []})
+    return shown.summarised(lambda: _summary(found, facts(rest.items())))
+
+
+def _summary(found: Study, body: str) -> Summary:
+    name = f'The study "{found.title}"' if found.title else "The study"
+    details = [short(found.study), f"version {found.version}", f"{when(found.start)} to {when(found.end)}"]
+    return Summary(f"{name} is {found.status}.", details, body, Mark.GOOD if found.status == "open" else None)
+
+
+@study.command("enrolled", example="caretrace study enrolled s-mfrgg --patient pia --node north")
+@click.argument("study_id", metavar="STUDY")
+@click.option(
+    "--patient", "--as", "who", cls=OnePerson, metavar="PATIENT", help="Show whether this patient takes part, and why."
+)
+@signing
+@concerned
+def enrolled(session: Session, study_id: str, who: str | None) -> Answer:
+    """Show the number of participants and the progress of the enrolment, or why one patient takes part or not.
+
+    Small numbers are not shown. Hospitals count patients with sealed rules in groups, so that number is an estimate.
+    """
+    if who:
+        fields = _participation(session, study_id, find_did(session, who))
+        return Answer(fields, facts(fields.items()))
+    known = session.node.get(f"/v1/studies/{quote(find_id(session, IdKind.STUDY, study_id))}", Json)
+    names = ("study", "version", "status", "participants", "participants_below", "participants_estimated", "enrolling")
+    fields = {name: known.get(name) for name in names}
+    return Answer(fields, facts(fields.items()), _ESTIMATED if fields["participants_estimated"] else "")
+
+
+def _participation(session: Session, study_id: str, patient: str) -> Json:
+    """Ask the node. If it cannot open the patient's sealed rule, open it with the wallet."""
+    if is_sealing(session):
+        file, filed = fetch_with_study(session, parse_did(patient), study_id)
+        if file.rule is not None and file.member != session.status.member and not filed.is_admitted:
+            view = view_of(session, file, may_ask=True)
+            if (part := view.show_part(filed)) and (part.takes_part or not filed.is_named):
+                return dict(msgspec.to_builtins(part))
+            if not view.is_opened and not filed.is_named:
+                raise CareTraceError("seal.cannot_open", closed_note(file.member))
+    return session.node.get(
+        f"/v1/studies/{quote(find_id(session, IdKind.STUDY, study_id))}/participants/{quote(patient)}", Json
+    )
+
+
+@study.command("boards", example="caretrace study boards --node north")
+@reading
+def boards(session: Session) -> Answer:
+    """List the ethics boards."""
+    found, fields = ask(session, ETHICS_BOARDS, NoQuestion())
+    rows = [[session.wallet.shown(did)] for did in found.ethics_boards]
+    return Answer(fields, table(["ETHICS BOARD"], rows, "there are none"))
+
+
+# --- Participants and results -----------------------------------------------------------------------------------------
+
+
+_SEAL_BYTES = 48
+
+_researcher = click.option("--as", "who", metavar="NAME", help="The study's researcher.  [the only key in the wallet]")
+
+
+class _SealingKey(msgspec.Struct):
+    sealing_key: Hex
+
+
+class _Results(msgspec.Struct):
+    sha256: Hex
+    pointer: Hex
+    time: str
+
+
+class _Participant(msgspec.Struct):
+    results: _Results | None
+
+
+class _SealedResults(msgspec.Struct):
+    results: list[_Results]
+    next: int | None
+
+
+class _SealedLists(msgspec.Struct):
+    sealed: list[Hex]
+    missing: list[str]
+
+
+class _Cohort(NamedTuple):
+    """The participants: those whom the ledger names, and the others with their sealing keys.
+
+    ``missing`` are the hospitals that did not answer.
+    """
+
+    pages: list[Receipt]
+    named: list[bytes]
+    unnamed: dict[bytes, bytes]
+    missing: list[str]
+
+    @property
+    def patients(self) -> list[str]:
+        return [encode_did(patient) for patient in (*self.named, *self.unnamed)]
+
+    @property
+    def note(self) -> str:
+        silent = ", ".join(self.missing)
+        return silent and f"No answer from {silent}. Its patients are missing, so repeat this command later."
+
+    @property
+    def exit_code(self) -> Exit:
+        return Exit.UNREACHABLE if self.missing else Exit.OK
+
+
+@study.command("pull", example="caretrace study pull s-mfrgg --as ren --node south")
+@click.argument("study_id", metavar="STUDY")
+@_researcher
+@signing
+def pull(session: Session, study_id: str, who: str | None) -> Answer:
+    """List the current participants by pseudonym. Each can see that you did.
+
+    Read single records with `record get --study`. For a data set, use `study export` instead.
+    """
+    found, key = find_id(session, IdKind.STUDY, study_id), session.only_key(who)
+    cohort = _pull(session, key, session.open(key), found)
+    pages, patients = cohort.pages, cohort.patients
+    fields = {
+        "study": found,
+        "version": pages[0].event(CohortPulled).version,
+        "patients": patients,
+        "missing": cohort.missing,
+        "transactions": [page.proven.transaction.id.hex() for page in pages],
+        "height": pages[-1].proven.header.height,
+        "status": "ok",
+    }
+    return Answer(
+        fields, table(["PATIENT"], [[patient] for patient in patients], "nobody"), cohort.note, cohort.exit_code
+    )
+
+
+@study.command("export", example="caretrace study export s-mfrgg --out data --as ren --node south")
+@click.argument("study_id", metavar="STUDY")
+@click.option(
+    "--out",
+    metavar="FOLDER",
+    type=click.Path(file_okay=False, path_type=Path),
+    required=True,
+    help="A new or empty folder, or that of this study's last export.",
+)
+@click.option("--only-withdrawals", is_flag=True, help="Only remove patients who have left. Works after the end too.")
+@_researcher
+@signing
+def export_data(session: Session, study_id: str, out: Path, only_withdrawals: bool, who: str | None) -> Answer:
+    """Fetch the study's data set as CSV and NDJSON, without names. It needs protocol version 4.
+
+    Each participant gets one line in their trail. Run the command again to continue after an interruption, or to bring
+    the folder up to date. The tables change only when all hospitals have answered.
+    """
+    from cli.commands.study.export import export
+
+    found = find_id(session, IdKind.STUDY, study_id)
+    return export(session, session.only_key(who), found, out, only_withdrawals=only_withdrawals)
+
+
+def _pull(session: Session, key: Key, opened: Mapping[str, bytes], found: str) -> _Cohort:
+    from node.research.sealed_research import open_list
+
+    study = IdKind.STUDY.parse(found)
+    first = commit_each(session, key, opened, "study.pull", [PullCohort(study, 0)])
+    more = [PullCohort(study, page) for page in range(1, first[0].event(CohortPulled).pages)]
+    pages = first + commit_each(session, key, opened, "study.pull", more)
+    named = [patient for page in pages for patient in page.event(CohortPulled).patients]
+    if not is_sealing(session):
+        return _Cohort(pages, named, {}, [])
+    lists = session.node.get(f"/v1/studies/{quote(found)}/cohort", _SealedLists)
+    with opening():
+        listed = [
+            each for sealed in lists.sealed for each in open_list(opened["sealing"], bytes.fromhex(sealed), study)
+        ]
+    # A patient may have sealed their rule between the pull and their hospital's answer.
+    named = list(dict.fromkeys([*named, *(each.patient for each in listed if each.is_named)]))
+    return _Cohort(
+        pages, named, {each.patient: each.sealing_key for each in listed if not each.is_named}, lists.missing
+    )
+
+
+@study.command(
+    "return-results",
+    example="caretrace study return-results s-mfrgg report.pdf --place https://south.example/r --as ren --node south",
+)
+@click.argument("study_id", metavar="STUDY")
+@click.argument("path", metavar="FILE", type=FILE)
+@click.option("--place", metavar="TEXT", required=True, help="Location of the results; sealed to each participant.")
+@click.option(
+    "--to", "to", metavar="WHO", multiple=True, help="Only these participants.  [all, as study pull lists them]"
+)
+@_researcher
+@signing
+def return_results(
+    session: Session, study_id: str, path: Path, place: str, to: tuple[str, ...], who: str | None
+) -> Answer:
+    """Return results to participants.
+
+    The ledger stores the file's SHA-256 and its location, sealed to each participant. It does not name participants
+    with sealed rules whose records you have not read; the others see the results in their trails.
+    """
+    from caretrace.keys.encryption import seal_results
+
+    if len(place.encode()) > RESULTS_BYTES_MAX - _SEAL_BYTES:
+        raise usage_error(f"--place has at most {RESULTS_BYTES_MAX - _SEAL_BYTES} bytes")
+    found, key, digest = find_id(session, IdKind.STUDY, study_id), session.only_key(who), _digest_of(path)
+    study, opened = IdKind.STUDY.parse(found), session.open(key)
+    cohort = _chosen_cohort(session, key, found, to) if to else _pull(session, key, opened, found)
+    calls = [
+        ReturnResults(
+            study, each, digest, seal_results(_sealing_key(session, each), place.encode(), study, each, digest)
+        )
+        for each in cohort.named
+    ]
+    done = commit_each(session, key, opened, "study.return_results", calls)
+    if cohort.unnamed:
+        sealed = _without_names(cohort.unnamed, place.encode(), study, digest)
+        done += commit_each(session, key, opened, "study.return_results/2", sealed)
+    fields = {
+        "study": found,
+        "sha256": digest.hex(),
+        "patients": cohort.patients,
+        "missing": cohort.missing,
+        "transactions": [each.proven.transaction.id.hex() for each in done],
+        "status": "ok",
+    }
+    text = facts([("returned to", f"{len(cohort.patients)} participants"), ("sha256", digest.hex())])
+    return Answer(fields, text, cohort.note, cohort.exit_code)
+
+
+def _chosen_cohort(session: Session, key: Key, study: str, to: tuple[str, ...]) -> _Cohort:
+    """Find out which of the chosen participants the ledger names. It cannot check the others, so check them here."""
+    cohort = _Cohort([], [], {}, [])
+    for did in (find_did(session, each) for each in to):
+        patient = parse_did(did)
+        standing = fetch_standing(session, study, did) if is_sealing(session) else None
+        if standing is None or standing.is_named:
+            cohort.named.append(patient)
+        elif ticket_in(session, key, standing, study, did) is not None:
+            cohort.unnamed[patient] = _sealing_key(session, patient)
+        else:
+            code = "study.not_participant"
+            raise CareTraceError(code, f"{did} does not take part in the study", field="patient", hint=hint_for(code))
+    return cohort
+
+
+def _sealing_key(session: Session, patient: bytes) -> bytes:
+    return bytes.fromhex(session.node.get(f"/v1/people/{quote(encode_did(patient))}", _SealingKey).sealing_key)
+
+
+def _without_names(keys: Mapping[bytes, bytes], place: bytes, study: bytes, digest: bytes) -> list[ReturnSealedResults]:
+    """Seal a location to each patient, and to random keys until the last call is full."""
+    from nacl.bindings import crypto_scalarmult_base
+
+    from caretrace.keys.encryption import seal_results
+
+    nobody = [(bytes(32), crypto_scalarmult_base(token_bytes(32))) for _ in range(-len(keys) % POINTERS_TOGETHER)]
+    pointers = [seal_results(key, place, study, patient, digest) for patient, key in (*keys.items(), *nobody)]
+    SystemRandom().shuffle(pointers)
+    starts = range(0, len(pointers), POINTERS_TOGETHER)
+    return [ReturnSealedResults(study, digest, tuple(pointers[at : at + POINTERS_TOGETHER])) for at in starts]
+
+
+@study.command("results", example="caretrace study results s-mfrgg --as pia --node north")
+@click.argument("study_id", metavar="STUDY")
+@click.option("--as", "who", metavar="NAME", help="The patient.  [the only key in the wallet]")
+@signing
+def results(session: Session, study_id: str, who: str | None) -> Answer:
+    """Show where to find the newest results that a study returned to you, and their SHA-256."""
+    from caretrace.keys.encryption import SealError, open_results
+
+    found, key = find_id(session, IdKind.STUDY, study_id), session.only_key(who)
+
+    def shown(returned: _Results) -> Answer:
+        digest, pointer = bytes.fromhex(returned.sha256), bytes.fromhex(returned.pointer)
+        place = open_results(session.open(key)["sealing"], pointer, IdKind.STUDY.parse(found), key.did, digest)
+        fields: dict[str, Any] = {
+            "study": found,
+            "place": place.decode(errors="replace"),
+            "sha256": returned.sha256,
+            "time": returned.time,
+        }
+        return Answer(fields, facts(fields.items()))
+
+    named, is_participant = _named_results(session, found, key)
+    has_others = False
+    for each in _unnamed_results(session, found):
+        has_others = True
+        if named is not None and each.time < named.time:
+            break
+        with suppress(SealError):
+            return shown(each)
+    if named is not None:
+        try:
+            return shown(named)
+        except SealError as error:
+            raise CareTraceError(error.code, str(error)) from None
+    if is_participant or _takes_part_sealed(session, found, key):
+        hint = "results for an earlier key of yours do not open; ask the researcher again" if has_others else None
+        raise CareTraceError("results.not_found", f"{found} has not returned results to {key.name}", hint=hint)
+    hint = f"list the studies that you take part in: caretrace consent research show --patient {shlex.quote(key.name)}"
+    raise CareTraceError("study.not_participant", f"{key.name} does not take part in {found}", hint=hint)
+
+
+def _named_results(session: Session, study: str, key: Key) -> tuple[_Results | None, bool]:
+    """Return the last results that name the patient, and whether the node knows the patient as a participant."""
+    path = f"/v1/studies/{quote(study)}/participants/{quote(encode_did(key.did))}"
+    try:
+        return session.node.get(path, _Participant).results, True
+    except CareTraceError as error:
+        if error.code != "study.not_participant":
+            raise
+        return None, False
+
+
+def _unnamed_results(session: Session, study: str) -> Iterator[_Results]:
+    """Yield the results for all participants whom the ledger does not name, the newest first."""
+    before, has_more = None, is_sealing(session)
+    while has_more:
+        page = session.node.get(f"/v1/studies/{quote(study)}/results", _SealedResults, before=before)
+        yield from page.results
+        before, has_more = page.next, page.next is not None
+
+
+def _takes_part_sealed(session: Session, study: str, key: Key) -> bool:
+    if not is_sealing(session):
+        return False
+    file, filed = fetch_with_study(session, key.did, study)
+    return file.rule is not None and view_of(session, file, may_ask=True).show_part(filed) is not None
+
+
+# --- caretrace consent research ---------------------------------------------------------------------------------------
+
+
+def all_studies(session: Session) -> Iterator[Json]:
+    """Yield all studies, the newest first."""
+    return session.node.entries("/v1/studies", "studies")

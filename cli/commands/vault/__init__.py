@@ -1,0 +1,1 @@
+"""``caretrace vault``. Begin in ``vault.py``."""

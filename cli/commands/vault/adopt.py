@@ -1,0 +1,98 @@
+"""``caretrace vault adopt``: takes in the records of a hospital that this one succeeds."""
+
+import os
+from collections.abc import Sequence
+from importlib import import_module
+from pathlib import Path
+
+import click
+
+from caretrace.keys.keyfile import KeyFile, load_key_file
+from cli.command import Answer, Verb
+from cli.commands.backup import answer_with_damage
+from cli.home import as_owner, load_genesis
+from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase
+from cli.passphrases import Passphrases
+from cli.progress import Progress
+from cli.session import home_of
+from node.backup.archive import load_key
+from node.backup.backups import adopt as adopt_set
+from node.backup.sets import Backups
+from node.config import Config, Home, load_config
+from node.vault.folder import BlobFolder, Folder
+from node.vault.mounts import mounts_of
+from node.vault.vault import Vault
+
+
+@click.command(cls=Verb, example="caretrace vault adopt /mnt/north --key east-backup.key --home /var/lib/caretrace")
+@click.argument("folder", metavar="FOLDER", type=INPUT_FOLDER)
+@click.option("--key", "key_file", metavar="FILE", type=FILE, required=True, help="The key that opens the backup.")
+@click.option("--set", "name", metavar="NAME", help="The backup to adopt.  [the newest]")
+@click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the successor's node.")
+@click.option("--old-passphrase-file", "old", metavar="FILE", type=FILE, help="File with the old node's passphrase.")
+@click.option("--node-passphrase-file", "own", metavar="FILE", type=FILE, help="File with this node's passphrase.")
+@passphrase
+def adopt(
+    folder: Path,
+    key_file: Path,
+    name: str | None,
+    home: Path | None,
+    old: Path | None,
+    own: Path | None,
+    passphrases: Passphrases,
+) -> Answer:
+    """Take over the records, patients, staff, goods and access log in another member's backup.
+
+    The node may keep running; restart it once afterwards. It uses nothing of the backup until the members have voted
+    that it succeeds the other member: members propose succeed. Then it leaves out the records that were erased since.
+
+    You can run the command again, after an interruption or with a newer backup. If the backup is incomplete, it shows
+    what is missing, with exit code 6.
+    """
+    place, backups = home_of(home), Backups(folder)
+    config, chosen = load_config(place, os.environ), name or backups.newest()
+    identities = load_key(key_file, lambda: passphrases.of(key_file.name))
+    own_keys = [load_key_file(place.key_file)]
+    _, own_passphrase = Passphrases(own, "--node-passphrase-file").open_together(own_keys, f"the node {config.name}")
+    # Only root may read the passphrase of a service, so read it before the command acts as the home's owner.
+    old_passphrase = Passphrases(old).of("the old node") if old else None
+
+    def open_keys(files: Sequence[KeyFile]) -> list[bytes]:
+        if old:
+            return [file.open_secrets(old_passphrase if file.is_sealed else None)["encryption"] for file in files]
+        opened, _ = Passphrases(None, "--old-passphrase-file").open_together(files, "the old node")
+        return [each["encryption"] for each in opened]
+
+    with as_owner(place.path), Progress("copied", "ciphertexts") as progress:
+        adopted = adopt_set(
+            backups,
+            chosen,
+            identities,
+            home=place,
+            chain_id=load_genesis(place).chain_id,
+            own_name=config.name,
+            own_passphrase=own_passphrase,
+            vault=_vault_of(place, config),
+            open_keys=open_keys,
+            progress=progress.tell,
+        )
+    vote = f"caretrace members propose succeed {adopted.member} {config.name} --key {config.name}-organisation.key"
+    words = f"Restart the node, unless you have done so since an earlier adoption from {adopted.member}.\n"
+    words += f"It takes the backup in once the members have accepted. If it is not proposed yet: {vote}\n"
+    words += "After the vote, check it: caretrace vault verify"
+    missing = dict(adopted.missing)
+    if adopted.bucket:
+        missing["all ciphertext"] = f"it is in {adopted.bucket}, not in the backup"
+        words += "\nCopy the objects of that bucket to a folder, and add to the check: --backup FOLDER"
+    fields = {"backup": chosen, "member": adopted.member, "successor": config.name, "ciphertexts": adopted.blobs}
+    return answer_with_damage(fields, missing, words)
+
+
+def _vault_of(home: Home, config: Config) -> Vault:
+    """Open the vault's files for writing, without removing those that a running node is just writing."""
+    if not isinstance(config.vault, str):
+        return Vault(import_module("node.runtime.vaults").open_bucket(home, config.vault, os.environ))
+    mount = mounts_of(home, config)["vault"]
+    mount.require()
+    mount.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return Vault(BlobFolder(Folder.of_others(mount.path)))

@@ -1,0 +1,198 @@
+"""``caretrace vault``: checks that a hospital still has all its records, and protects their keys from theft."""
+
+import os
+import secrets
+from importlib import import_module
+from pathlib import Path
+from urllib.parse import quote
+
+import click
+
+from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.fetching import fetch_copy
+from caretrace.client.http import Json, part_of, report_of
+from caretrace.client.session import Session
+from caretrace.keys.keyfile import KeyFile, WrongPassphraseError, load_key_file, seal_anew
+from caretrace.keys.private_file import write_private
+from cli.command import Answer, Noun
+from cli.home import as_owner, home_option, running_pid
+from cli.layout import facts, table
+from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase, reading
+from cli.passphrases import Passphrases
+from cli.session import home_of
+from node.config import Home
+
+# --- Checking ---------------------------------------------------------------------------------------------------------
+
+
+@click.group(cls=Noun, elsewhere={"adopt": "cli.commands.vault.adopt:adopt"})
+def vault() -> None:
+    """The vault, where a node stores its encrypted records."""
+
+
+@vault.command(
+    "verify",
+    example="caretrace vault verify --node north\n"
+    "caretrace vault verify --backup /backup/vault --node north\n"
+    "caretrace vault verify --fetch --node north",
+)
+@click.option(
+    "--backup",
+    metavar="FOLDER",
+    type=INPUT_FOLDER,
+    help="Restore damaged or missing records from a backup, or from an earlier vault folder.",
+)
+@click.option("--fetch", is_flag=True, help="Fetch damaged or missing records from other members that have copies.")
+@reading
+def verify_vault(session: Session, backup: Path | None, fetch: bool) -> Answer:
+    """Open every record that should be here, and compare it with its registration.
+
+    The command reads and decrypts each record completely, without storing the content. Exit code 6 if any is damaged or
+    missing, with a list. The node serves no damaged records. Only complete and unchanged records are restored. If
+    --fetch is interrupted, run the command again.
+    """
+    query = f"?backup={quote(str(backup.resolve()))}" if backup else ""
+    report = report_of(session.node, f"/v1/vault/verify{query}", "opened", "records")
+    if "stopped" in report:
+        raise CareTraceError("vault.unreachable", f"the vault cannot be used: {report['stopped']}")
+    damaged, restored = part_of(report, "damaged", list[Json]), part_of(report, "restored", list[str])
+    if fetch:
+        damaged, fetched = _fetch(session, damaged)
+        restored += fetched
+        report |= {"ok": not damaged, "damaged": damaged, "restored": restored}
+    rows = [[each.get("record"), each.get("code"), each.get("why")] for each in damaged]
+    text = facts([("ok", not damaged), ("records", report.get("records")), ("restored", ", ".join(restored) or None)])
+    if damaged:
+        text += "\n\n" + table(["DAMAGED", "CODE", "WHY"], rows, "")
+        text += "" if fetch else "\n\nto fetch records that other members also have: caretrace vault verify --fetch"
+    return Answer(report, text, exit_code=Exit.UNVERIFIED if damaged else Exit.OK)
+
+
+def _fetch(session: Session, damaged: list[Json]) -> tuple[list[Json], list[str]]:
+    """Fetch records again from other members; returns the missing ones with the reasons, and the restored ones."""
+    left, fetched = list[Json](), list[str]()
+    for number, each in enumerate(damaged, 1):
+        record, unit = part_of(each, "record", str), f"MiB of record {number} of {len(damaged)}"
+        try:
+            fetch_copy(session.node, record, session.timeout_s, anew=True, unit=unit)
+            fetched.append(record)
+        except CareTraceError as error:
+            # If this node or its disk has failed, the next record would fail too.
+            if not error.code.startswith(("custodian.", "record.", "seal.")):
+                raise
+            left.append(each | {"why": f"{each.get('why')}; not fetched: {error.message}"})
+    return left, fetched
+
+
+@vault.command("refused", example="caretrace vault refused --node north\ncaretrace vault refused --retry --node north")
+@click.option("--retry", is_flag=True, help="Ask the ledger again about all of them.")
+@click.option("--discard", is_flag=True, help="Destroy all of them now.")
+@reading
+def refused(session: Session, retry: bool, discard: bool) -> Answer:
+    """List accepted records that the ledger has refused after their sender had stopped waiting.
+
+    That can happen after an outage, for example if a consent has ended meanwhile. The node keeps them for 30 days.
+    Remove the cause and use --retry, or have them sent again.
+    """
+    if retry and discard:
+        raise usage_error("choose --retry or --discard")
+    if retry or discard:
+        fields = session.node.send(f"/v1/vault/refused/{'retry' if retry else 'discard'}", Json)
+    else:
+        fields = session.node.get("/v1/vault/refused", Json)
+    columns = ("record", "patient", "accepted", "why")
+    rows = [[each.get(name) for name in columns] for each in part_of(fields, "records", list[Json])]
+    empty = "they are submitted again; those that are refused again return here" if retry else "no refused records"
+    return Answer(fields, table([name.upper() for name in columns], rows, empty))
+
+
+# --- Going back to release 0.5.0 --------------------------------------------------------------------------------------
+
+
+@vault.command("unpack", example="caretrace vault unpack --home /var/lib/caretrace")
+@click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
+@passphrase
+def unpack(home: Path | None, passphrases: Passphrases) -> Answer:
+    """Turn the store of a stopped node into files, so that release 0.5.0 or older can use the home again.
+
+    The files need about six times the space of the store. The ledger must have registered all records that the node has
+    accepted. If the command is interrupted, run it again. This release moves the files into a new store when it starts.
+
+    It also decrypts the access log and the journals of logins. If the home has them, it needs the node's passphrase.
+    """
+    place = home_of(home)
+    if running_pid(place):
+        raise usage_error(f"a node runs in {place.path}", f"caretrace stop {home_option(place.path)}")
+    # Imported late, by name: a command does not load the node's parts unless it needs them.
+    vaults = import_module("node.runtime.vaults")
+    keys = [*map(load_key_file, (place.key_file, *place.retired_key_files))] if vaults.needs_keys(place) else []
+    # Only root may read the passphrase of a service.
+    opened = tuple(each["encryption"] for each in passphrases.open_together(keys, "the node")[0])
+    try:
+        with as_owner(place.path):
+            files: int = vaults.unpack_store(place, os.environ, opened)
+    except vaults.RecordsOwedError as error:
+        hint = "start the node, and wait until the network has a quorum; see also caretrace vault refused"
+        raise CareTraceError(error.code, str(error), hint=hint) from None
+    fields = {"home": str(place.path), "files": files}
+    return Answer(fields, f"{facts(fields.items())}\n\nInstall the older release now. Give its backups a new folder.")
+
+
+# --- Sealing ----------------------------------------------------------------------------------------------------------
+
+
+_KEY_BYTES = 32
+
+
+@vault.command(
+    "seal",
+    example="caretrace vault seal --key /media/stick/north.unlock --home /var/lib/caretrace\n"
+    "caretrace vault seal --key /run/north.unlock --passphrase-file /etc/caretrace/passphrase",
+)
+@click.option("--key", "key", metavar="FILE", type=FILE, required=True, help="Where to write the new key.")
+@click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node.")
+@passphrase
+def seal(key: Path, home: Path | None, passphrases: Passphrases) -> Answer:
+    """Seal a node's keys with a random key that is stored on another device.
+
+    Without this file nobody can open the node's keys, or any record on its disks. The node needs it at each start:
+    caretrace start --passphrase-file FILE. Keep a copy. If the command is interrupted, run it again.
+    """
+    place = home_of(home)
+    files = [load_key_file(place.key_file), *map(load_key_file, place.retired_key_files)]
+    if place.next_key_file.exists():
+        raise usage_error("new keys are waiting for this node: finish caretrace members rekey first")
+    if key.parent.stat().st_dev == place.key_file.parent.stat().st_dev:
+        raise usage_error(
+            f"{key} is on the same disk as the node's keys: a thief could open them", "use another device"
+        )
+    if key.exists():
+        fresh = Passphrases(key).of("the node")
+    else:
+        fresh = secrets.token_urlsafe(_KEY_BYTES).encode()
+        write_private(key, fresh + b"\n", replace=False)
+    for file in files:
+        _seal(place, file, fresh, passphrases)
+    fields: dict[str, object] = {"home": str(place.path), "key": str(key), "sealed": [file.path.name for file in files]}
+    fields["backup_needed"] = True
+    runs = "The running node is not affected. " if running_pid(place) else ""
+    after = f"{runs}Start it from now on with: --passphrase-file {key}"
+    after += f"\nMAKE A COPY OF {key}: nothing else opens the node's keys."
+    after += "\nMAKE A BACKUP NOW: caretrace backup create. Older backups open only with the old passphrase."
+    after += "\nKeep the old passphrase in a safe until they have expired."
+    return Answer(fields, f"{facts(fields.items())}\n\n{after}")
+
+
+def _seal(home: Home, file: KeyFile, fresh: bytes, passphrases: Passphrases) -> None:
+    """Seal one file, unless an interrupted command has already done it."""
+    if file.is_sealed:
+        try:
+            file.open_secrets(fresh)
+        except WrongPassphraseError:
+            pass
+        else:
+            return
+    # Only root may read the passphrase of a service.
+    opened = passphrases.open(file, "the node")
+    with as_owner(home.path):
+        seal_anew(file, opened, fresh)

@@ -1,0 +1,1 @@
+"""What ``found``, ``join`` and ``members invite`` share: the draft of a genesis, and the talk between hospitals."""

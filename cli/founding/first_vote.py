@@ -1,0 +1,123 @@
+"""Takes a network that was just founded to the newest protocol version, by ordinary votes of its founders.
+
+The genesis names an older version, so that older programs accept it. The founders' commands still have their
+organisation keys open, and vote as soon as their nodes run.
+"""
+
+import time
+from collections.abc import Sequence
+from datetime import datetime
+
+from caretrace.answers.members import Proposal, ProposalPage
+from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.sending import make_body, send
+from caretrace.client.session import NodeStatus, Session
+from caretrace.protocol.declaring import DECLARED
+from caretrace.protocol.ids import IdKind
+from caretrace.protocol.members import Propose, Upgrade, VoteOn
+from caretrace.protocol.transaction import sign_body
+from caretrace.protocol.versions import FOUNDING, RELEASED
+from cli.command import Answer
+from cli.founding.meeting import Founded
+from cli.founding.newcomer import Newcomer, await_readiness, session_with
+from cli.home import load_genesis
+from cli.questions import say
+from cli.summary import Mark, Summary
+
+_VOTING_S, _LOOK_S, _MINUTE_S = 45, 0.25, 60
+_PATIENCE_S = 180.0
+
+
+def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
+    """Start a founder's node, take part in the first votes, and return the answer of its command."""
+    genesis, reasons, has_upgraded = load_genesis(me.home), list[str](), False
+    body = genesis.body
+    # Founders who have chosen another version than the usual one keep it.
+    versions = range(FOUNDING + 1, RELEASED + 1) if body.version == FOUNDING else range(0)
+    if starts:
+        say("All have signed. Starting the node.")
+        me.start()
+        reasons = await_readiness(me.home)
+        if versions and not reasons and len(founded.voters) >= genesis.validators.quorum:
+            has_upgraded = _vote(me, founded.voters, versions)
+    state = "is not ready yet" if reasons else "is ready" if starts else "can start"
+    sentence = f"{me.card.name} has founded the network with {len(body.members) - 1} others, and {state}."
+    lines = [f"{reason}: caretrace doctor" for reason in reasons]
+    if has_upgraded:
+        lines.append(f"The network follows protocol version {RELEASED}.")
+    elif versions:
+        lines.append(f"Vote for protocol version {versions[0]}: caretrace members propose upgrade {versions[0]}")
+    summary = Summary(
+        sentence, body="\n".join(lines + me.advice(has_started=starts)), mark=Mark.WARNING if reasons else Mark.GOOD
+    )
+    fields = {
+        "name": me.card.name,
+        "home": str(me.home.path),
+        "network": body.name,
+        "chain_id": genesis.chain_id.hex(),
+        "members": [member.name for member in body.members],
+        "organisation_key": str(me.organisation_key),
+        "ready": starts and not reasons,
+        "protocol": RELEASED if has_upgraded else body.version,
+    }
+    return Answer(fields, summary.text(), exit_code=Exit.UNHEALTHY if reasons else Exit.OK)
+
+
+def _vote(me: Newcomer, voters: Sequence[str], versions: Sequence[int]) -> bool:
+    """Propose or approve each version, and wait for it. Return whether the last one is in force."""
+    session, name = session_with(me.home), me.card.name
+    votes = name in voters and me.organisation_seed is not None
+    try:
+        for version in versions:
+            if votes and name == voters[0]:
+                at_s = -(-(int(time.time()) + _VOTING_S) // _MINUTE_S) * _MINUTE_S
+                _send(session, me, Propose(Upgrade(version, at_s * 1000).proposed_by(name), None))
+            accepted = _await_decision(session, me, version, votes=votes and name != voters[0])
+            _await_version(session, me, accepted, version, causes_block=votes and name == voters[0])
+    except CareTraceError as error:
+        say(f"The change of the protocol version has not finished: {error.message}")
+        return False
+    return True
+
+
+def _await_version(session: Session, me: Newcomer, accepted: Proposal, version: int, *, causes_block: bool) -> None:
+    begins = datetime.fromisoformat(str(accepted.change.at)).astimezone()
+    say(f"The founders have voted. Protocol version {version} begins at {begins:%H:%M}; waiting for that.")
+    time.sleep(max(0, begins.timestamp() + 1 - time.time()))
+    if causes_block:
+        # An idle network would make its next block only after minutes. A second vote changes nothing.
+        _send(session, me, VoteOn(IdKind.PROPOSAL.parse(accepted.proposal), True))
+    deadline = time.monotonic() + _PATIENCE_S
+    while session.node.get("/v1/status", NodeStatus).protocol.version < version:
+        if time.monotonic() > deadline:
+            raise CareTraceError("founding.no_upgrade", "it was accepted, and begins with the next block")
+        time.sleep(_LOOK_S)
+
+
+def _await_decision(session: Session, me: Newcomer, version: int, *, votes: bool) -> Proposal:
+    deadline, refusal = time.monotonic() + _PATIENCE_S, "too few founders have voted"
+    while time.monotonic() < deadline:
+        proposals = session.node.get("/v1/proposals", ProposalPage).proposals
+        proposal = next((each for each in proposals if _is_upgrade(each, version)), None)
+        if proposal and proposal.status == "accepted":
+            return proposal
+        if proposal and proposal.status != "open":
+            raise CareTraceError("founding.no_upgrade", f"the proposal is {proposal.status}")
+        if proposal and votes:
+            votes = False
+            try:
+                _send(session, me, VoteOn(IdKind.PROPOSAL.parse(proposal.proposal), True))
+            except CareTraceError as error:
+                refusal = error.message  # Harmless if the others' votes have just completed the quorum.
+        time.sleep(_LOOK_S)
+    raise CareTraceError("founding.no_upgrade", refusal)
+
+
+def _is_upgrade(proposal: Proposal, version: int) -> bool:
+    return (proposal.change.kind, proposal.change.version, proposal.change.holds) == ("upgrade", version, True)
+
+
+def _send(session: Session, me: Newcomer, call: Propose | VoteOn) -> None:
+    assert me.organisation_seed is not None, "only founders with their key at hand vote"
+    body = make_body(session, me.card.name, [me.card.member().organisation_key], DECLARED[type(call)].name, call)
+    send(session, body, [sign_body(body, me.organisation_seed)])

@@ -1,0 +1,252 @@
+"""A hospital before its first start: creates or opens its home, and starts its node. For ``found`` and ``join``."""
+
+import os
+import secrets
+import sys
+import time
+from dataclasses import dataclass, field, fields
+from functools import update_wrapper
+from pathlib import Path
+from typing import Any, Literal
+
+import click
+
+from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.session import Session
+from caretrace.client.wallet import organisation_key
+from caretrace.keys.keyfile import load_key_file
+from caretrace.keys.private_file import write_private
+from cli.command import Terminal
+from cli.home import (
+    ABOUT_RETENTION,
+    USUAL_PORT,
+    YEARS,
+    Card,
+    NewHome,
+    create_home,
+    home_option,
+    listening_at,
+    load_card,
+    require_member_name,
+    start_holding,
+)
+from cli.options import FILE, FOLDER, Function, with_options
+from cli.passphrases import Passphrases
+from cli.questions import ask_until_valid, say
+from cli.service import Service, home_and_service
+from cli.session import CommandLocator
+from node.config import Config, Home, is_multiaddr, load_config, multiaddr, parse_multiaddr
+
+_READY_S, _LOOK_S, _ANSWER_S = 180.0, 0.25, 30.0
+_ORGANISATION_OPTION = "--organisation-passphrase-file"
+_OPTIONS = (
+    click.option("--home", metavar="DIR", type=FOLDER, help="Home folder of the node; it is created if necessary."),
+    click.option("--name", help="This hospital's name in the network: lower-case letters, digits, -."),
+    click.option("--host", help="Address or name by which the others find this machine."),
+    click.option("--port", type=click.IntRange(1, 65535), help=f"TCP port of the node.  [{USUAL_PORT}]"),
+    click.option("--role", type=click.Choice(["validator", "observer"]), help="Whether the node votes.  [validator]"),
+    click.option("--retain-years", metavar="YEARS", type=YEARS, help="How long your law requires you to keep records."),
+    click.option("--organisation-key", metavar="FILE", type=FILE, help="That key's file.  [NAME-organisation.key]"),
+    click.option(_ORGANISATION_OPTION, metavar="FILE", type=FILE, help="File with that key's passphrase."),
+    click.option("--offline", is_flag=True, help="That key is on another machine: sign there with found sign."),
+    click.option("--passphrase-file", metavar="FILE", type=FILE, help="File with the node's passphrase."),
+    click.option("--no-passphrase", is_flag=True, help="Create test keys without protection."),
+    click.option("--yes", is_flag=True, help="Do not compare the words. Only if you run all the machines yourself."),
+    click.option("--no-start", is_flag=True, help="Only prepare the home; caretrace start runs the node later."),
+)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class HomeOptions:
+    """The options that describe a hospital. The command asks for what a new home needs and these lack."""
+
+    home: Path | None
+    name: str | None
+    host: str | None
+    port: int | None
+    role: Literal["observer", "validator"] | None
+    retain_years: int | None
+    organisation_key: Path | None
+    organisation_passphrase_file: Path | None
+    offline: bool
+    passphrase_file: Path | None
+    no_passphrase: bool
+    yes: bool
+    no_start: bool
+
+
+def home_options(function: Function) -> Function:
+    """Add the options that describe a hospital to a command, which gets them as ``options``."""
+
+    def with_home_options(**values: Any) -> Any:
+        options = HomeOptions(**{each.name: values.pop(each.name) for each in fields(HomeOptions)})
+        return function(options=options, **values)
+
+    return with_options(update_wrapper(with_home_options, function), *_OPTIONS)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Newcomer:
+    """A home with its keys open. ``organisation_seed`` is None if that key is offline, or not needed."""
+
+    home: Home
+    config: Config
+    card: Card
+    service: Service | None
+    passphrase_file: Path | None
+    organisation_key: Path
+    node_seed: bytes = field(repr=False)
+    organisation_seed: bytes | None = field(repr=False)
+
+    def start(self) -> None:
+        """Start the node: as the service if it has one, else in the background."""
+        if self.service:
+            self.service.give(self.home.path)
+            self.service.restart()
+            return
+        self.home.run_folder.mkdir(mode=0o700, exist_ok=True)
+        command = [sys.executable, "-P", "-m", "cli.main", "start", "--home", str(self.home.path)]
+        command += ["--passphrase-file", str(self.passphrase_file)] if self.passphrase_file else []
+        with (self.home.path / "node.log").open("ab") as log:
+            start_holding(self.home.pid_file, command, log, self.home.path)
+
+    def advice(self, *, has_started: bool) -> list[str]:
+        """Return what the operator must still do or know."""
+        start = f"caretrace start {home_option(self.home.path)}"
+        start += f" --passphrase-file {self.passphrase_file}" if self.passphrase_file else ""
+        if self.service:
+            start = f"chown -R caretrace: {self.home.path} && systemctl enable --now caretrace"
+        lines = [] if has_started else [f"Start the node: {start}"]
+        if has_started and not self.service:
+            lines.append(f"The node runs in the background, and writes node.log. After a reboot: {start}")
+        if self.passphrase_file:
+            lines.append(f"Keep a copy of {self.passphrase_file}: a restored node needs it.")
+        if self.organisation_key.exists():
+            lines.append(f"Take {self.organisation_key} off this machine. It replaces all other keys.")
+        return [*lines, "Next: caretrace setup"]
+
+
+def passphrase_file_of(home: Home, service: Service | None) -> Path:
+    """Return where ``found`` and ``join`` store a node's passphrase, unless they are told another place."""
+    return service.passphrase_file if service else home.path.with_name(f"{home.path.name}.passphrase")
+
+
+def session_with(home: Home) -> Session:
+    """Return a session with the node of a home."""
+    return Session(CommandLocator(home_option=home.path), Passphrases(), Terminal(), _ANSWER_S, waits=True)
+
+
+def await_readiness(home: Home, patience_s: float = _READY_S) -> list[str]:
+    """Wait until a node that was just started is ready. Return the reasons if it is not by then."""
+    deadline, session = time.monotonic() + patience_s, session_with(home)
+    while True:
+        try:
+            reasons = session.node.why_not_ready()
+        except CareTraceError as error:
+            reasons = [error.message]
+        if not reasons or time.monotonic() > deadline:
+            return reasons
+        time.sleep(_LOOK_S)
+
+
+def prepare(options: HomeOptions, *, signs: bool) -> Newcomer:
+    """Create the home unless it exists, and open its keys: with ``signs``, also the organisation's.
+
+    Raises:
+        CareTraceError: the home belongs to a network already, or differs from the options.
+    """
+    home, service = home_and_service(options.home)
+    if home.genesis_file.exists():
+        raise CareTraceError("genesis.exists", f"{home.path} belongs to a network already", hint="caretrace status")
+    if options.no_passphrase and (options.passphrase_file or options.organisation_passphrase_file):
+        raise usage_error("use either --no-passphrase or files with passphrases")
+    if service and options.passphrase_file not in (None, service.passphrase_file):
+        raise usage_error(f"the service reads the passphrase from {service.passphrase_file}", "omit --passphrase-file")
+    passphrase_file = (options.passphrase_file or passphrase_file_of(home, service)).absolute()
+    created = None if home.config_file.exists() else _create(home, options, passphrase_file)
+    config, card, node_keys = load_config(home, os.environ), load_card(home.card_file), load_key_file(home.key_file)
+    _require_same(options, card, home)
+    if node_keys.is_sealed and not passphrase_file.exists():
+        # The home is from init. The node will start without a terminal.
+        passphrase = Passphrases().of(f"the node {card.name}")
+        node_keys.open_secrets(passphrase)
+        _store_passphrase(passphrase_file, passphrase)
+    key_file = options.organisation_key or Path(f"{card.name}-organisation.key")
+    return Newcomer(
+        home=home,
+        config=config,
+        card=card,
+        service=service,
+        passphrase_file=passphrase_file if node_keys.is_sealed else None,
+        organisation_key=key_file,
+        node_seed=Passphrases(passphrase_file).open(node_keys, f"the node {card.name}")["node"],
+        organisation_seed=_open(key_file, card, options, created) if signs and not options.offline else None,
+    )
+
+
+def _create(home: Home, options: HomeOptions, passphrase_file: Path) -> NewHome:
+    name = options.name or ask_until_valid("Short name of this hospital, such as north", "--name", _member_name)
+    host = options.host or ask_until_valid("Name or IP address by which the others find this machine", "--host", _host)
+    name, host, port, years = _member_name(name), _host(host), options.port or USUAL_PORT, options.retain_years
+    if years is None:
+        say(ABOUT_RETENTION)
+        years = ask_until_valid("Years to keep records", "--retain-years", YEARS)
+    key_file = options.organisation_key or Path(f"{name}-organisation.key")
+    source = Passphrases(options.organisation_passphrase_file, _ORGANISATION_OPTION)
+    of_organisation, of_node = source.choose(str(key_file), unprotected=options.no_passphrase), None
+    if not options.no_passphrase:
+        if not passphrase_file.exists():
+            _store_passphrase(passphrase_file, secrets.token_urlsafe().encode())
+        of_node = Passphrases(passphrase_file).of(f"the node {name}")
+        if of_node == of_organisation:
+            raise usage_error("the organisation key must not have the node's passphrase, which stays on this server")
+    wanted = NewHome(
+        home=home,
+        name=name,
+        listen=listening_at(host, port),
+        advertise=multiaddr(host, port),
+        organisation_key=key_file,
+        passphrase=of_node,
+        organisation_passphrase=of_organisation,
+        role=options.role or "validator",
+        retain_years=years,
+    )
+    create_home(wanted)
+    return wanted
+
+
+def _member_name(text: str) -> str:
+    require_member_name(text.lower())
+    return text.lower()
+
+
+def _host(text: str) -> str:
+    if not is_multiaddr(multiaddr(text, USUAL_PORT)):
+        raise usage_error(f"{text!r} is not a host name or an IP address, such as north.example; a port goes to --port")
+    return text
+
+
+def _store_passphrase(file: Path, passphrase: bytes) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    write_private(file, passphrase + b"\n", replace=False)
+
+
+def _require_same(options: HomeOptions, card: Card, home: Home) -> None:
+    host, port = parse_multiaddr(card.addresses[0])
+    for option, stored in {"name": card.name, "host": host, "port": port, "role": card.roles[0]}.items():
+        if str(getattr(options, option) or stored).lower() != str(stored).lower():
+            hint = f"omit --{option}, or remove that home and its organisation key, and begin again"
+            raise usage_error(f"{home.path} was created with --{option} {stored}", hint)
+
+
+def _open(key_file: Path, card: Card, options: HomeOptions, created: NewHome | None) -> bytes:
+    if not key_file.exists():
+        hint = "name it with --organisation-key FILE, or sign on another machine with --offline"
+        raise CareTraceError("keyfile.not_found", f"there is no {key_file}", hint=hint)
+    key = organisation_key(key_file)
+    if key.did != card.member().organisation_key:
+        raise usage_error(f"{key_file} is not the organisation key of {card.name}'s home", "--organisation-key FILE")
+    if created:
+        return key.file.open_secrets(created.organisation_passphrase)["organisation"]
+    source = Passphrases(options.organisation_passphrase_file, _ORGANISATION_OPTION)
+    return source.open(key.file, str(key_file))["organisation"]
