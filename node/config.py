@@ -126,6 +126,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, k
     names: bool = False
     client_id: Annotated[str, msgspec.Meta(max_length=255)] = ""
     client_auth: Literal["", "client_secret_basic", "client_secret_post"] = ""
+    id_token_secret: str = ""
     provider_logout: bool = False
     scope: Annotated[str, msgspec.Meta(max_length=1024)] = "openid profile fhirUser user/*.rs user/Consent.c"
     idle_minutes: Annotated[int, msgspec.Meta(ge=1, le=240)] = 10

@@ -15,15 +15,20 @@ import msgspec
 from joserfc.errors import JoseError, UnsupportedAlgorithmError
 from joserfc.jwk import Key, KeySet, OctKey, import_key
 from joserfc.jws import CompactSignature, JWSRegistry, extract_compact, validate_compact
+from msgspec.structs import replace
 
 from caretrace.protocol.codes import PURPOSES
 from node.config import without_default_port
 
 T = TypeVar("T")
 
-ALGORITHMS = ("ES256", "ES384", "RS256", "RS384", "PS256", "EdDSA", "Ed25519")
+ALGORITHMS = ("ES256", "ES384", "RS256", "RS384", "RS512", "PS256", "EdDSA", "Ed25519")
+_SECRET_BYTES_MIN = {"HS256": 32, "HS384": 48, "HS512": 64}
+"""The algorithms that sign with the client's secret, and its least length (OpenID Connect Core, 16.19)."""
 LEEWAY_S = 30
 PAGES_SCOPES = ("user/*.rs", "user/Consent.c")
+BY_PERSON = "sub"
+"""The ``role_claim`` for a provider that states no roles. The settings then give roles to single people."""
 USUAL_PURPOSE = "TREAT"
 KEYS_MAX = 64
 FRESH_LOGIN_S = 300
@@ -52,6 +57,10 @@ class TokenError(Exception):
 
 class ScopeError(TokenError):
     """A valid token that does not permit the request."""
+
+
+class UnconfirmedError(TokenError):
+    """An ID token that counts only together with the provider's userinfo."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -162,21 +171,30 @@ class _Registry(JWSRegistry):
 
 # Unknown headers are ignored unless they are critical (RFC 7515, 4).
 _REGISTRY = _Registry(strict_check_header=False)
+_SECRET_REGISTRY = JWSRegistry(algorithms=list(_SECRET_BYTES_MIN), strict_check_header=False)
 
 
 def check_token(
-    token: str, keys: KeySet, rules: PeopleRules, now_s: float, *, is_id_token: bool = False, userinfo: bytes = b""
+    token: str,
+    keys: KeySet,
+    rules: PeopleRules,
+    now_s: float,
+    *,
+    is_id_token: bool = False,
+    userinfo: bytes = b"",
+    secret: str = "",
 ) -> Login:
     """Return the login that an access token proves, or an ID token for the pages' client.
 
-    ``userinfo`` is the provider's answer about the same person. It then states their roles and name.
+    ``userinfo`` is the provider's answer about the same person. It then states their roles and name. ``secret`` is
+    that of the pages' client, if the provider signs ID tokens with it.
 
     Raises:
         TokenError: the token is not valid. After ``token.unknown_key`` or ``token.signature``, try newer keys.
     """
     found = PersonToken(token, rules, is_id_token=is_id_token, userinfo=userinfo)
     found.check_issuer()
-    verify_signature(found.signed, keys)
+    found.check_signature(keys, secret)
     found.check_kind()
     found.check_audience()
     expires_s, subject, fhir_user, roles = found.expiry(now_s), found.person(), found.practitioner(), found.roles()
@@ -202,7 +220,7 @@ def check_token(
 class PersonToken:
     """A person's token, read by the rules. Each method applies one rule, and raises ``TokenError`` if it is broken.
 
-    Only ``check_token`` applies all of them, and verifies the signature.
+    Only ``check_token`` applies all of them.
     """
 
     def __init__(self, token: str, rules: PeopleRules, *, is_id_token: bool, userinfo: bytes = b"") -> None:
@@ -212,6 +230,12 @@ class PersonToken:
         self.fields = decode_claims(self.signed.payload, dict[str, Any])
         self.client = self.claims.client or (rules.pages_client if is_id_token else "")
         self._profile = _userinfo_of(self.claims.sub, userinfo) if userinfo else self.fields
+        self.uses_secret = is_id_token and str(self.signed.headers().get("alg")) in _SECRET_BYTES_MIN
+        if self.uses_secret:
+            # Attack: the gateway knows that secret too, and invents a person or a role. So only userinfo states them.
+            self._profile = self._profile if userinfo else {}
+            practitioner, extensions = one_line(self._profile.get("fhirUser")), self._profile.get("extensions")
+            self.claims = replace(self.claims, name=None, fhir_user=practitioner, extensions=extensions)
         self.name = one_line(self.claims.name) or one_line(self._profile.get("name"))
         self._rules = rules
         self._is_id_token = is_id_token
@@ -221,6 +245,22 @@ class PersonToken:
         """Require the hospital's provider."""
         if self.claims.iss not in (self._rules.issuer, *(() if self._is_id_token else self._rules.other_issuers)):
             raise TokenError("token.issuer", f"the token is not from {self._rules.issuer}")
+
+    def check_signature(self, keys: KeySet, secret: str) -> None:
+        """Require one of the provider's keys, or for an ID token the client's secret (OpenID Connect Core, 3.1.3.7)."""
+        if not self.uses_secret:
+            verify_signature(self.signed, keys)
+            return
+        algorithm = self.signed.headers()["alg"]
+        how, least = f"the ID token is signed with the client's secret ({algorithm})", _SECRET_BYTES_MIN[algorithm]
+        if not secret:
+            raise TokenError("token.algorithm", f"{how}, which the node does not have (gateway.id_token_secret)")
+        if len(secret.encode()) < least:
+            raise TokenError("token.algorithm", f"{how}, which must then have at least {least} characters")
+        if len(_listed(self.claims.aud)) > 1:
+            raise TokenError("token.audience", f"{how}, so it must be for this client alone (aud)")
+        if not _has_signed(OctKey.import_key(secret), self.signed, _SECRET_REGISTRY):
+            raise TokenError("token.signature", "the ID token is not signed with the secret in gateway.id_token_secret")
 
     def check_kind(self) -> None:
         """Refuse the provider's other tokens, such as the ID tokens that every application of the person has.
@@ -276,8 +316,10 @@ class PersonToken:
 
         It includes the name of any claim but ``sub``. So a changed setting never gives somebody a colleague's key.
         """
+        if self.uses_secret and not self._profile:
+            raise UnconfirmedError("token.subject", "the provider's userinfo has not confirmed who is logged in")
         name = self._rules.person_claim
-        value = _claim(self.fields, name)
+        value = _claim(self._profile if self.uses_secret else self.fields, name)
         if type(value) not in (str, int) or not str(value).strip():
             raise TokenError("token.subject", f"the token does not say who is logged in ({name})")
         return str(value) if name == "sub" else f"{name}={value}"
@@ -410,14 +452,14 @@ def verify_signature(signed: CompactSignature, keys: KeySet) -> None:
     raise TokenError("token.signature", "the token's signature is not valid")
 
 
-def _has_signed(key: Key, signed: CompactSignature) -> bool:
+def _has_signed(key: Key, signed: CompactSignature, registry: JWSRegistry = _REGISTRY) -> bool:
     try:
-        return validate_compact(signed, key, registry=_REGISTRY)
+        return validate_compact(signed, key, registry=registry)
     except (JoseError, ValueError, TypeError):
         return False
 
 
-def read_keys(data: bytes) -> KeySet:
+def read_keys(data: bytes, *, needs_keys: bool = True) -> KeySet:
     """Read a JWK set. Leave out keys that are too weak or do not fit ``ALGORITHMS``.
 
     Raises:
@@ -429,7 +471,7 @@ def read_keys(data: bytes) -> KeySet:
         raise ValueError(f"this is not a JWK set: {error}") from None
     listed = content.get("keys")
     found = list(_usable(listed[:KEYS_MAX])) if isinstance(listed, list) else []
-    if not found:
+    if needs_keys and not found:
         raise ValueError("the JWK set has no key that can verify a signature")
     return KeySet(found)
 

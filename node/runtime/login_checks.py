@@ -3,6 +3,7 @@
 It must not import ``parts`` or ``node.api``: they load the rest of a node.
 """
 
+import dataclasses
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -19,15 +20,24 @@ from node.logins.messages import grants
 from node.logins.openid_client import BACK, SIGNED_OUT, TEST_STATE, Attempt, OpenIdClient, Tokens
 from node.logins.presets import PRESETS, pages_settings, people_rules
 from node.logins.programs import load_programs
-from node.logins.provider import Proof, Provider, ProviderError, check_login, fetch_userinfo, provider_of, rules_for
+from node.logins.provider import (
+    KnownProvider,
+    OtherIssuerError,
+    Proof,
+    Provider,
+    ProviderError,
+    fetch_userinfo,
+    provider_of,
+    rules_for,
+)
 from node.logins.socket_folder import missing_socket_folder
 from node.logins.tokens import (
+    BY_PERSON,
     FRESH_LOGIN_S,
     LEEWAY_S,
     PersonToken,
     TokenError,
     one_line,
-    verify_signature,
 )
 
 _PAGE = "see docs/operating/logins.md"
@@ -54,11 +64,16 @@ class Report(NamedTuple):
 
 
 class Sample(NamedTuple):
-    """The roles of a login. ``role_claim`` and ``token_minutes`` are empty unless the settings must change."""
+    """The roles of a login. ``role_claim`` and ``token_minutes`` are empty unless the settings must change.
 
-    roles: tuple[str, ...]
-    role_claim: str
-    token_minutes: int
+    With ``is_by_person``, the provider states no roles, and the only one is the person's name there.
+    """
+
+    roles: tuple[str, ...] = ()
+    role_claim: str = ""
+    token_minutes: int = 0
+    uses_secret: bool = False
+    is_by_person: bool = False
 
 
 def check_gateway(home: Home, config: Config) -> Check:
@@ -76,12 +91,23 @@ def check_gateway(home: Home, config: Config) -> Check:
     try:
         provider_of(home, settings)
     except ProviderError as error:
-        is_ours = "gateway.ca" in str(error)
+        is_ours = any(name in str(error) for name in ("gateway.ca", "gateway.id_token_secret"))
         return Check("gateway", "bad", str(error), _PAGE if is_ours else "ask who runs the OpenID provider")
     if not settings.roles:
         found = "nobody who logs in can read: the settings map no role of the provider ([gateway.roles])"
         return Check("gateway", "bad", found, _PAGE)
     return Check("gateway", "good", f"{settings.issuer} answers")
+
+
+def check_issuer(home: Home, settings: GatewaySettings) -> Check:
+    """Check that the provider answers. If so, the detail is its issuer, with a last slash only if it writes one."""
+    try:
+        provider_of(home, settings, needs_keys=False)
+    except ProviderError as error:
+        if isinstance(error, OtherIssuerError) and error.stated.rstrip("/") == settings.issuer.rstrip("/"):
+            return Check("provider", "good", error.stated)
+        return Check("provider", "bad", str(error), "check its address and authority, and that OpenID Connect is on")
+    return Check("provider", "good", settings.issuer)
 
 
 def check_pages_login(
@@ -97,7 +123,7 @@ def check_pages_login(
     ``complete`` sees the login first, and returns the settings with which it is checked.
     """
     try:
-        provider = provider_of(home, settings)
+        provider = provider_of(home, settings, needs_keys=False)
         client = OpenIdClient(settings.issuer, provider.document, pages_settings(settings, provider.ca), secret)
         attempt = Attempt.begin(int(time.time()), "")
         answer = _answer_in(visit(client.login_address(attempt, TEST_STATE)), attempt)
@@ -109,6 +135,7 @@ def check_pages_login(
         return Report([refusal], {}, is_client_refused="invalid_client" in str(error))
     proof = client.proof(tokens)
     if complete:
+        provider = dataclasses.replace(provider, secret=secret)
         try:
             settings = complete(_sample(proof, provider, settings))
         except BaseException:
@@ -127,20 +154,21 @@ def check_pages_login(
 
 def _sample(proof: Proof, provider: Provider, settings: GatewaySettings) -> Sample:
     """Find the claim with the roles. If the login cannot be read, the checks say why."""
-    minutes = 0
+    found = Sample()
+    claims = _USUAL_ROLE_CLAIMS if settings.role_claim == BY_PERSON else ("", *_USUAL_ROLE_CLAIMS)
     with suppress(ProviderError, TokenError):
         for asks in (False, True):
             userinfo = fetch_userinfo(provider, proof) if asks else b""
-            for claim in ("", *_USUAL_ROLE_CLAIMS):
+            # Presets say how their provider sends roles, and its sub is no name that people know.
+            for claim in (*claims, BY_PERSON) if asks and not settings.preset else claims:
                 rules = people_rules(replace(settings, role_claim=claim or settings.role_claim))
-                token = PersonToken(
-                    proof.token, rules_for(provider, rules), is_id_token=proof.is_id_token, userinfo=userinfo
-                )
+                token = PersonToken(proof.token, rules, is_id_token=proof.is_id_token, userinfo=userinfo)
                 lifetime_s = token.claims.exp - token.claims.iat if token.claims.exp and token.claims.iat else 0
                 minutes = ceil(lifetime_s / 60) if lifetime_s > rules.lifetime_s else 0
+                found = Sample(token_minutes=minutes, uses_secret=token.uses_secret)
                 if token.roles():
-                    return Sample(token.roles(), claim, minutes)
-    return Sample((), "", minutes)
+                    return found._replace(roles=token.roles(), role_claim=claim, is_by_person=claim == BY_PERSON)
+    return found
 
 
 def check_access_token(home: Home, settings: GatewaySettings, token: str) -> Report:
@@ -193,7 +221,7 @@ async def _check_renewal(client: OpenIdClient, tokens: Tokens, provider: Provide
         return Check("renewal", "doubtful", f"the provider sent no refresh token: {locks}", remedy)
     try:
         tokens = await client.refresh(tokens.refresh_token)
-        check_login(client.proof(tokens), provider, people_rules(settings), time.time())
+        await KnownProvider(lambda: provider, people_rules(settings), time.time).check(client.proof(tokens))
     except (ProviderError, TokenError) as error:
         return Check("renewal", "doubtful", f"{error}: {locks}", "let the client use refresh tokens")
     finally:
@@ -209,9 +237,9 @@ def _check_proof(proof: Proof, provider: Provider, settings: GatewaySettings, *,
         return Report([Check("token", "bad", str(error), f"let the provider send a signed JWT; {_PAGE}")], {})
     checks = []
     try:
-        if not token.roles() and (userinfo := fetch_userinfo(provider, proof)):
+        if (not token.roles() or settings.role_claim == BY_PERSON) and (userinfo := fetch_userinfo(provider, proof)):
             token = read(userinfo=userinfo)
-            checks.append(Check("userinfo", "good", "the ID token has no role, so the node asks here"))
+            checks.append(Check("userinfo", "good", "the ID token proves no role, so the node asks here"))
     except (ProviderError, TokenError) as error:
         checks.append(Check("userinfo", "bad", str(error), "let the provider put roles or groups into the ID token"))
     return Report([*checks, *_TokenChecks(token, provider, settings, is_for_pages=is_for_pages)], token.fields)
@@ -232,10 +260,13 @@ class _TokenChecks:
 
     def __iter__(self) -> Iterator[Check]:
         token, claims = self._token, self._token.claims
-        signature = partial(verify_signature, token.signed, self._provider.keys)
+        signature = partial(token.check_signature, self._provider.keys, self._provider.secret)
+        sign = "let the provider sign with a key that it publishes"
+        if token.uses_secret:
+            sign = f"give the client a secret from `openssl rand -hex 32`, then: caretrace setup login; or {sign}"
         audience = claims.aud if isinstance(claims.aud, str) else ", ".join(claims.aud)
         yield _rule("iss", token.check_issuer, claims.iss, f"it says {claims.iss!r}; check gateway.issuer")
-        yield _rule("signature", signature, "valid", "let the provider sign with a key that it publishes")
+        yield _rule("signature", signature, "valid", sign)
         yield _rule("typ", token.check_kind, "accepted", "use the right token, or set gateway.token_types")
         yield _rule("aud", token.check_audience, audience, "if that is the gateway's name there, set gateway.audience")
         if self._is_for_pages and token.client != self._settings.client_id:

@@ -234,7 +234,7 @@ def test_tokens_as_other_providers_write_them_are_read(provider: OpenIdProvider)
     assert len(login.token_id) == 64
 
 
-@pytest.mark.parametrize("algorithm", ["RS256", "RS384", "PS256", "EdDSA"])
+@pytest.mark.parametrize("algorithm", ["RS256", "RS384", "RS512", "PS256", "EdDSA"])
 def test_other_algorithms_that_providers_use_verify(provider: OpenIdProvider, algorithm: str) -> None:
     about = {"kid": algorithm}
     is_rsa = algorithm[1] == "S"
