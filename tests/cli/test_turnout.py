@@ -68,8 +68,9 @@ def test_propose_vote_and_send_name_the_silent_and_can_be_overridden(
         create_key_file(network.folder / f"{name}.key", "organisation", {"organisation": organisation(name).seed}, None)
     proposing = ("members", "propose", "remove", "south", "--allow-fewer-than-four", *keys["north"])
     file = str(network.folder / "proposal.json")
-    network.ask(*proposing, "--out", file)
     before = operated_nodes.status_of
+    monkeypatch.setattr(operated_nodes, "status_of", lambda *of: before(*of) | status("ensw", "esw", version=0))
+    network.ask(*proposing, "--out", file)
     monkeypatch.setattr(operated_nodes, "status_of", lambda *of: before(*of) | status("ensw", "s", version=0))
 
     refused = [network.ask(*proposing, exit_code=4), network.ask("members", "send", file, exit_code=4)]
