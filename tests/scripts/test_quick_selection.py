@@ -1,6 +1,7 @@
 """Which tests ``scripts/test --quick`` runs, in a small repository that is laid out like this one."""
 
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -137,6 +138,7 @@ def test_it_says_what_it_chose_and_what_it_left_out(root: Path) -> None:
         "     2  node/rules.py",
         "Running tests/architecture and 2 of the 6 other test files.",
         "2 files with real processes are left to scripts/test.",
+        "After scripts/test --record, only tests that call a changed function run.",
     ]
 
 
@@ -155,3 +157,44 @@ def test_in_this_repository_a_command_reaches_its_tests_and_not_those_of_storage
 
     assert {Path(file).parent.name for file in of_a_command} & {"cli", "storage", "consensus"} == {"cli"}
     assert "tests/cluster/test_pages_in_a_browser.py" in of_a_page - of_a_command
+
+
+DOSES = """
+LIMIT = 4
+
+class Dose:
+    def daily(self):
+        return [1 + 1 for _ in "a"]
+
+def weekly():
+    return 7
+"""
+CALLERS = {
+    "daily": "assert doses.Dose().daily()",
+    "thread": "assert futures.ThreadPoolExecutor().submit(doses.weekly).result()",
+    "process": "subprocess.run(['true'], check=True)",
+    "failing": "assert not doses.LIMIT",
+}
+
+
+def test_a_recording_rules_out_the_tests_that_run_no_changed_function(root: Path) -> None:
+    edit(root, "doses.py", DOSES)
+    for name, line in CALLERS.items():
+        imports = "import doses, subprocess\nfrom concurrent import futures\n"
+        edit(root, f"tests/doses/test_{name}.py", f"{imports}def test_it():\n    {line}")
+    git(root, "add", ".")
+    git(root, "commit", "-m", "Add doses")
+    command = [sys.executable, "-B", "-m", "pytest", "-p", "recorded_calls", "-p", "no:cacheprovider", "tests/doses"]
+    variables = {"PYTHONPATH": str(ROOT / "tests" / "support"), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    run = subprocess.run(command, cwd=root, env=variables, capture_output=True, text=True, check=False)
+    assert "1 failed, 3 passed" in run.stdout, run.stderr
+
+    def chosen_after(old: str, new: str) -> set[str]:
+        (root / "doses.py").write_text(DOSES.replace(old, new))
+        return chosen(root)
+
+    unrecorded = {"process", "failing"}
+    assert chosen_after("1 + 1", "2") == {"daily", *unrecorded}
+    assert chosen_after("7", "8") == {"thread", *unrecorded}
+    assert chosen_after("LIMIT = 4", "LIMIT = 5") == set(CALLERS)
+    assert chosen_after("return 7", '"A help text."\n    return 7') == set(CALLERS)

@@ -3,7 +3,8 @@
     python -m tests.support.reach [COMMIT]
 
 It prints the files to standard output and the reasons to standard error. The sources are read, never imported, so a
-deleted module still leads to the files that import it.
+deleted module still leads to the files that import it. For a change within functions, the recordings of
+``recorded_calls.py`` then rule out the tests that run none of them.
 """
 
 import ast
@@ -13,8 +14,10 @@ import sys
 from collections import defaultdict, deque
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path, PurePosixPath
 
+from tests.support.recorded_calls import OUTLINE, Recordings, is_product, texts_of
 from tests.support.source_tree import ROOT
 
 ALWAYS = "tests/architecture"
@@ -136,10 +139,6 @@ class Tree:
         return seen
 
 
-def is_product(file: str) -> bool:
-    return file.endswith(".py") and not file.startswith(("tests/", "scripts/"))
-
-
 def git(root: Path, *arguments: str) -> list[str]:
     """The names that git prints, separated by zero bytes."""
     done = subprocess.run(["git", *arguments], cwd=root, capture_output=True, text=True, check=True)
@@ -158,6 +157,15 @@ def changes(root: Path, bases: Iterable[str]) -> tuple[str, list[str]]:
     raise LookupError(f"git cannot compare this folder with {' or '.join(bases)}")
 
 
+def is_changed_within_functions(root: Path, base: str, file: str) -> bool:
+    """Whether a module of the product differs only in the bodies of its functions since this branch left ``base``."""
+    (fork,) = git(root, "merge-base", "HEAD", base)
+    if not (is_product(file) and (root / file).exists() and git(root, "ls-tree", fork, file)):
+        return False
+    before = "".join(git(root, "show", f"{fork}:{file}"))
+    return texts_of(before)[OUTLINE] == texts_of((root / file).read_text("utf-8"))[OUTLINE]
+
+
 def choose(root: Path, base: str | None = None) -> tuple[list[str], list[str]]:
     """The paths for pytest, and the lines that say why."""
     base, changed = changes(root, [base] if base else BASES)
@@ -165,6 +173,12 @@ def choose(root: Path, base: str | None = None) -> tuple[list[str], list[str]]:
         return [ALWAYS], [f"Nothing differs from {base}. Running {ALWAYS} only."]
     tree = Tree(root)
     reached = {file: {test for test in tree.tests_reached(file) if not test.startswith(ALWAYS)} for file in changed}
+    recordings = Recordings(root)
+    is_unchanged = cache(recordings.is_unchanged)
+    within_functions = [file for file in changed if is_changed_within_functions(root, base, file)]
+    for file in within_functions:
+        reached[file] = {test for test in reached[file] if not is_unchanged(test)}
+    could_be_fewer = within_functions and not recordings.folder.exists()
     chosen = sorted(set[str]().union(*reached.values()))
     widest = sorted(changed, key=lambda file: -len(reached[file]))
     tests = [file for file in tree.sources if is_test(file) and not file.startswith(ALWAYS)]
@@ -175,6 +189,7 @@ def choose(root: Path, base: str | None = None) -> tuple[list[str], list[str]]:
         *([f"        and {len(changed) - CHANGES_SHOWN} more"] if len(changed) > CHANGES_SHOWN else []),
         f"Running {ALWAYS} and {len(chosen)} of the {len(tests)} other test files.",
         *([f"{left_out} files with real processes are left to scripts/test."] if left_out else []),
+        *(["After scripts/test --record, only tests that call a changed function run."] if could_be_fewer else []),
     ]
 
 
