@@ -3,6 +3,7 @@
 from caretrace.protocol.members import ReplaceKeys, Upgrade
 from caretrace.protocol.versions import NEWEST
 from node.contracts.protocol import version_in_force
+from node.source.followers import CHECK_S
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS
 from tests.simulation.years.stories.model import Person
 from tests.simulation.years.stories.patient_events import name_options
@@ -10,8 +11,6 @@ from tests.simulation.years.stories.scene import RARE_MOMENT, Scene, event
 from tests.simulation.years.stories.ways_out import file_at
 
 DAMAGED_FILES = ("vault/store/store.db", "vault/store/store.db", "datakeys/caretrace.keys", "tombstones.db")
-REFRESH_S = 62
-"""Nodes look for due work once a minute."""
 
 
 async def _let_hours_pass(s: Scene, hours: int) -> None:
@@ -24,7 +23,8 @@ async def _let_hours_pass(s: Scene, hours: int) -> None:
 async def pass_hours(s: Scene) -> None:
     """Five hours pass, and all emergencies end"""
     await _let_hours_pass(s, 5)
-    await s.town.let_pass(minutes=0, working_s=REFRESH_S)
+    s.town.calendar.clock.jump(CHECK_S)
+    await s.town.let_pass(minutes=0, working_s=2)
     s.concerned = s.world.people
 
 

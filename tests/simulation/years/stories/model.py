@@ -199,6 +199,9 @@ def _casts() -> list[list[Person]]:
     return [[vera, anna], [anna, namesake], [vera, tessa], [vera, namesake], [tessa, twin]]
 
 
+BIRTH_YEARS = {each.born[:4] for cast in _casts() for each in cast}
+
+
 class World:
     """The people of one story, and all facts about them."""
 

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 import pytest
 from msgspec.structs import replace
 
-from cli import export
+from cli.commands.patient import export
 from node.contracts.signers import is_unclaimed
 from node.gateway import incomplete
 from node.people import unclaimed

@@ -4,26 +4,30 @@ A client blocks, so it needs a thread. That thread and the simulation take turns
 client hands over whenever it sends a request or sleeps. So its time is the nodes' time, and a seed always runs alike.
 """
 
+import json
 import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from concurrent.futures import Executor, Future
 from contextlib import contextmanager
 from functools import partial
-from http.client import parse_headers
+from http.client import HTTPResponse, parse_headers
 from io import BytesIO
 from queue import SimpleQueue
 from threading import Thread
+from types import SimpleNamespace
 from typing import Any, TypeVar
-from urllib.parse import unquote
+from urllib.parse import unquote, urlsplit
 
 import pytest
 import trio
 
 from caretrace.client import many_reads
 from caretrace.client.http import Connection, DistantConnection, UnixConnection
+from node import outbound
 from node.api.replies import ProblemError
 from node.gateway.token_socket import Answer, Connections
 from node.runtime import process
+from tests.support.mock_ehr import Response
 
 T = TypeVar("T")
 PATIENCE_S = 90
@@ -61,9 +65,14 @@ async def call(app: Any, method: str, target: str, headers: Mapping[str, str], b
 
 
 class Sockets:
-    """The applications of the nodes that run, by the path of their socket or by their port."""
+    """The applications of the nodes that run, by the path of their socket or by their port.
+
+    Attributes:
+        servers: the hospitals' other servers by port. Each takes method, target, headers and body.
+    """
 
     def __init__(self) -> None:
+        self.servers: dict[int, Callable[..., Response]] = {}
         self._apps: dict[str | int, Any] = {}
         self._to_simulation: SimpleQueue = SimpleQueue()
         self._to_client: SimpleQueue = SimpleQueue()
@@ -110,6 +119,7 @@ class Sockets:
             patch.setattr(UnixConnection, "connect", lambda self: connect(self, self._path))
             patch.setattr(DistantConnection, "connect", lambda self: connect(self, self.port))
             patch.setattr(Connections, "exchange", lambda own, *more, **named: self._pass_on(own._path, *more, **named))
+            patch.setattr(outbound, "send", self._send_out)
             patch.setattr(time, "sleep", lambda seconds: self.wait_for(partial(trio.sleep, seconds)))
             patch.setattr(many_reads, "ThreadPoolExecutor", lambda _: _OneAfterAnother())
             yield
@@ -120,6 +130,16 @@ class Sockets:
             await stop.wait()
         finally:
             del self._apps[listeners[0].address]
+
+    def _send_out(self, method: str, url: str, headers: Mapping[str, str], body: bytes, *_: object) -> HTTPResponse:
+        """Carry a node's request to its EHR or its OpenID provider."""
+        address = urlsplit(url)
+        status, fields, content = self.servers[address.port](method, url.partition(address.netloc)[2], headers, body)
+        content = content if isinstance(content, bytes) else json.dumps(content).encode()
+        answer = Answer(status, {"content-type": "application/json"} | fields, content)
+        response = HTTPResponse(SimpleNamespace(makefile=lambda _: _on_the_wire(answer)))
+        response.begin()
+        return response
 
     async def _pass_on(self, path, method: str, target: str, headers, body: bytes = b"", sink=None) -> Answer:
         """Carry a gateway's request to its node."""
@@ -158,9 +178,13 @@ class _ClientSocket:
         method, target, _ = request.readline().decode().split()
         headers = dict(parse_headers(request).items())
         answer = self._sockets.wait_for(partial(call, self._app, method, target, headers, request.read()))
-        fields = {"content-length": len(answer.body), **answer.headers}
-        head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
-        return BytesIO(f"HTTP/1.1 {answer.status} -\r\n{head}\r\n".encode("latin-1") + answer.body)
+        return _on_the_wire(answer)
+
+
+def _on_the_wire(answer: Answer) -> BytesIO:
+    fields = {"content-length": len(answer.body), **answer.headers}
+    head = "".join(f"{name}: {value}\r\n" for name, value in fields.items())
+    return BytesIO(f"HTTP/1.1 {answer.status} -\r\n{head}\r\n".encode("latin-1") + answer.body)
 
 
 class _OneAfterAnother(Executor):

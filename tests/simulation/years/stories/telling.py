@@ -6,7 +6,7 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass, field
 from importlib import import_module
 from random import Random
@@ -23,6 +23,7 @@ from tests.simulation.years.sites import Calendar
 from tests.simulation.years.stories.laws import Breach, Judge
 from tests.simulation.years.stories.model import KINDS, World
 from tests.simulation.years.stories.scene import EVENTS, Scene
+from tests.simulation.years.stories.shortcuts import shortcuts
 from tests.simulation.years.stories.town import RefusedError, Town
 
 for _who in ("source", "patient", "hospital", "machine"):
@@ -73,14 +74,19 @@ class Report:
 
 
 def live(
-    seed: int, steps: Sequence[Step] | None = None, *, length: int = LENGTH, without: Collection[str] = ()
+    seed: int,
+    steps: Sequence[Step] | None = None,
+    *,
+    length: int = LENGTH,
+    without: Collection[str] = (),
+    is_real: bool = False,
 ) -> Report:
     """Live through the story of a seed, ``without`` some events; or through given ``steps`` with that seed's people."""
     calendar = Calendar(seed, traced=True)
     story = _Story(seed, calendar)
 
     async def main() -> None:
-        with ExitStack() as stack:
+        with ExitStack() as stack, nullcontext() if is_real else shortcuts():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(calendar.run)
                 town = Town(folder, calendar, nursery, stack, NEWEST - (seed % UPGRADING_EVERY == 0))
