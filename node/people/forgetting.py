@@ -53,7 +53,7 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     """What was forgotten of whom, and when. ``did`` is empty without a key.
 
     ``by`` says who has noted an objection, or which label or field has protected the patient. A ``namesake`` has the
-    other file's DID in place of a number.
+    other file's DID in place of a number. ``origin`` is as in ``Objection``.
     """
 
     subject: Subject
@@ -61,6 +61,7 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     did: bytes
     numbers: tuple[str, ...]
     by: str = ""
+    origin: str = ""
 
     @property
     def ids(self) -> set[str]:
@@ -167,11 +168,15 @@ class _Eraser:
         found = {subject: list[Objection]() for subject in _OF_OBJECTIONS}
         for each in tombstones:
             if each.subject in found:
-                found[each.subject] += [Objection(number, Cause(each.time_ms, each.by, "")) for number in each.numbers]
+                cause = Cause(each.time_ms, each.by, "")
+                found[each.subject] += [Objection(number, cause, each.origin) for number in each.numbers]
                 self.newest_objection_ms = max(self.newest_objection_ms, each.time_ms)
         lacking = self._objections.merge(found["objection"], found["withdrawal"])
         self.newest_objection_ms = max([self.newest_objection_ms, *(each.cause.time_ms for each in lacking)])
-        return [Tombstone("objection", each.cause.time_ms, b"", (each.number,), each.cause.by) for each in lacking]
+        return [
+            Tombstone("objection", each.cause.time_ms, b"", (each.number,), each.cause.by, each.origin)
+            for each in lacking
+        ]
 
     async def remove(self, name: bytes, tombstone: Tombstone) -> int:
         """Remove everything but the notes of searches. Return how many addresses or ids there were."""
@@ -276,7 +281,9 @@ class Forgetting(Follower[str]):
                 self.replay_soon()
         return ForgetResult(found, kept_by, are_notes_done)
 
-    async def note_objection(self, numbers: Sequence[str], by: str, *, is_withdrawn: bool) -> list[str]:
+    async def note_objection(
+        self, numbers: Sequence[str], by: str, *, is_withdrawn: bool, origin: str = ""
+    ) -> list[str]:
         """Store an objection of the patient with these numbers, or its end. Return the other members that keep it.
 
         Raises:
@@ -289,7 +296,7 @@ class Forgetting(Follower[str]):
                 # The later one wins, also if the clock was set back.
                 time_ms = max(self._context.wall_ms(), self._eraser.newest_objection_ms + 1)
                 made += await in_thread(
-                    self._store, [Tombstone(subject, time_ms, b"", (each,), by) for each in numbers]
+                    self._store, [Tombstone(subject, time_ms, b"", (each,), by, origin) for each in numbers]
                 )
                 made += await in_thread(self._merge)
         except VaultError:

@@ -121,12 +121,14 @@ class _About(msgspec.Struct, frozen=True):
     """What is known of a number beside its patient. Earlier releases stored none of it.
 
     ``came_with`` are the other numbers in the file that first had this one. ``is_shared``: it came for two patients.
+    ``replaces`` is the number that the EHR had for this patient before.
     """
 
     came_with: tuple[str, ...] = ()
     traits: Traits = _NO_TRAITS
     moves: tuple[NumberMove, ...] = ()
     is_shared: bool = False
+    replaces: str = ""
 
 
 class _Delivery(msgspec.Struct, frozen=True):
@@ -234,12 +236,32 @@ class PatientNumbers:
         found = (_load(self._data_keys, _DELIVERY + record, _Delivery) for record in records)
         return {record: each.numbers for each in found if each for record in each.records}
 
-    def adopt(self, old: "PatientNumbers", patient: bytes, number: str, renamed: str) -> None:
-        """Link a predecessor's ``number`` of a patient, under the name that it has here."""
+    def adopt(self, old: "PatientNumbers", patient: bytes, number: str, renamed: str, traits: Traits) -> None:
+        """Link a predecessor's ``number`` of a patient with some traits, under the name that it has here."""
         with self._changing:
             self._link(patient, [renamed], None)
+            self._learn(patient, [renamed], traits)
+            if renamed == number and (former := old._about(number).replaces):
+                self.note_renumbering(former, number)
             if old._is_confirmed(number) and self.owner(renamed) == patient and not self._is_confirmed(renamed):
                 self._data_keys.keep_known(_CONFIRMED + _number(renamed), b"\x01")
+
+    def note_renumbering(self, old: str, new: str) -> None:
+        """Store that the EHR has given a patient a new number."""
+        with self._changing:
+            self._keep(_ABOUT + _number(new), msgspec.structs.replace(self._about(new), replaces=old))
+
+    def renumberings(self, numbers: Collection[str], patient: bytes) -> list[str]:
+        """Return a patient's other numbers that have replaced these or were replaced by them, directly or not."""
+        own, found = self.numbers_of(patient), [*numbers]
+        former = {each: self._about(each).replaces for each in (*own, *numbers)}
+
+        def replaces(new: str, old: str) -> bool:
+            return old in (former[new], f"{DESK_SYSTEM}|{former[new].rpartition('|')[2]}")
+
+        for number in found:
+            found += [each for each in own if each not in found and (replaces(each, number) or replaces(number, each))]
+        return found[len(numbers) :]
 
     def unlink(self, number: str) -> None:
         """Remove a number that was typed by mistake, so that its real patient can get it."""
@@ -632,7 +654,7 @@ class PatientNames:
             for number in found.numbers:
                 renamed = self.adopted_number(old, member, number)
                 if found.did:
-                    self._numbers.adopt(old._numbers, found.did, number, renamed)
+                    self._numbers.adopt(old._numbers, found.did, number, renamed, traits_of([found.person.resource()]))
                 known = self.by_number(renamed)
                 newest = self._newest(known.numbers if known else ())
                 if self._entry(renamed) is None:

@@ -23,6 +23,7 @@ LABELS = frozenset({"R", "V", "VIP", "CEL", "EMP"})
 """HL7's security labels of a Patient: restricted, very restricted, VIP, celebrity and employee."""
 _ORDINARY_LABELS = frozenset({"N", "M", "L", "U"})
 _LABELLED, _DELIVERED, _FORGOTTEN = "label", "delivery", "forgotten"
+_FROM = " from "
 
 
 class Mark(NamedTuple):
@@ -75,9 +76,17 @@ class Protections:
         """Store that a patient was forgotten."""
         self.note(numbers, {_FORGOTTEN: True})
 
-    async def pass_on(self, old: str, new: str) -> None:
-        """Give the survivor of a merge the protections of a duplicate."""
-        await self.learn([new], dict.fromkeys(await in_thread(self._reasons, [old]) - {_FORGOTTEN}, True))
+    async def pass_on(self, old: str, new: str, origin: str) -> None:
+        """Give a number the protections of another one. Those with an ``origin`` can be taken back."""
+        reasons = await in_thread(self._reasons, [old]) - {_FORGOTTEN}
+        await self.learn(
+            [new], {each.partition(_FROM)[0] + _FROM + origin if origin else each: True for each in reasons}
+        )
+
+    async def take_back(self, number: str, origin: str) -> None:
+        """End the protections that a number has got from an origin."""
+        reasons = await in_thread(self._reasons, [number])
+        await self.learn([number], {each: False for each in reasons if each.endswith(_FROM + origin)})
 
     async def learn(self, numbers: Iterable[str], marks: Mapping[str, bool]) -> None:
         """Set or end marks, and have the other members told."""
@@ -92,7 +101,7 @@ class Protections:
         with self._changing:
             for number in filter(_has_system, numbers):
                 known = {(each.number, each.reason): each.is_set for each in self._of(number)}
-                wanted = {key: False for key in known if not ended.isdisjoint((key[1], key[1].partition(" ")[0]))}
+                wanted = {key: False for key in known if any(f"{key[1]} ".startswith(f"{e} ") for e in ended)}
                 wanted |= {(number, reason): True for reason in added}
                 # The later one wins, also if the clock was set back.
                 time_ms = max([self._wall_ms(), *(each.time_ms + 1 for each in self._read(number))])

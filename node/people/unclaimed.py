@@ -65,10 +65,19 @@ class PatientFile(NamedTuple):
 
 
 class Objection(msgspec.Struct, frozen=True):
-    """The patient with a ``number`` wants no file without a key. ``cause`` says who noted that, and when."""
+    """The patient with a ``number`` wants no file without a key. ``cause`` says who noted that, and when.
+
+    If a merge has passed it on, ``origin`` is the plain number of the patient who has objected.
+    """
 
     number: str
     cause: Cause
+    origin: str = ""
+
+    def ends(self, noted: "Objection") -> bool:
+        """Tell whether this withdrawal ends an objection. One with an origin ends only what came from there."""
+        is_later = self.cause.time_ms >= noted.cause.time_ms
+        return is_later and self.origin in ("", noted.origin) and _may_be_same(self.number, noted.number)
 
 
 class IdentityCheck(msgspec.Struct, frozen=True):
@@ -120,10 +129,11 @@ class Objections:
         for each in withdrawals:
             ends[plain_number(each.number)].append(each)
         with self._changing:
-            for each in sorted({*self.all(), *noted}, key=lambda each: (each.cause.time_ms, each.number)):
+            for each in sorted(
+                {*self.all(), *noted}, key=lambda each: (bool(each.origin), each.cause.time_ms, each.number)
+            ):
                 plain = plain_number(each.number)
-                row, later = rows[plain], (end for end in ends[plain] if end.cause.time_ms >= each.cause.time_ms)
-                is_withdrawn = any(_may_be_same(end.number, each.number) for end in later)
+                row, is_withdrawn = rows[plain], any(end.ends(each) for end in ends[plain])
                 if not is_withdrawn and all(other.number != each.number for other in row):
                     row.append(each)
             for plain, row in rows.items():
@@ -176,7 +186,7 @@ def adopt_desk_notes(old: DataKeys, own: DataKeys, renamed: Callable[[str], str]
     """Add a predecessor's objections, checks and marks. ``renamed`` returns what one of its numbers is called."""
     objections, old_checks, checks = Objections(own), IdentityChecks(old), IdentityChecks(own)
     for objection in Objections(old).all():
-        objections.add(Objection(renamed(objection.number), objection.cause))
+        objections.add(msgspec.structs.replace(objection, number=renamed(objection.number)))
     Protections(own).adopt(old, renamed)
     for patient in old_checks.patients():
         for check in old_checks.of(patient):

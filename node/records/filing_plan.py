@@ -54,7 +54,7 @@ from node.records.deposits import About, Deposits, is_withdrawal
 from node.records.fact_index import FACTS, FactIndex, Key, StoredIndex, VersionFacts
 from node.records.held_records import ALL_READ, HeldRecords, denied_records, find_label_key
 from node.records.labels import has_hidden_labels, read_labels
-from node.records.lost_records import LostRecords, filled_by
+from node.records.lost_records import LostRecords, filled_by, resembling
 from node.records.record_identity import (
     Decision,
     Document,
@@ -878,13 +878,18 @@ class Planner:
         later = self._coming.intersection(delivery.facts.references)
         choices = (dict.fromkeys(names, _ANY_RECORD) for names in ((), step.records, {*step.records, *later}))
         sizes = {len(with_records(delivery.content, each)) or self._file.size_bytes for each in choices}
-        found = filled_by(self._lost, known.deposits.completed(about), sizes, delivery.facts.moment)
+        about, may_be = known.deposits.completed(about), delivery.how.may_be
+        found = filled_by(self._lost, about, sizes, delivery.facts.moment)
+        if may_be is not None:
+            found = [each for each in found if not known.is_erased(each) or known.first_of(each) in may_be]
+            # It may have been corrected since its erasure.
+            found = found or [each for each in resembling(self._lost, about) if known.first_of(each) in may_be]
         # The ledger may not have an earlier filling yet.
         firsts = {version: known.first_of(version) for version in found}
         firsts = {version: first for version, first in firsts.items() if self._file.ids(first)[-1] == version}
         erased = [first for version, first in firsts.items() if known.is_erased(version)]
         if erased and self._again.isdisjoint(erased):
-            if len(erased) == len(firsts):
+            if len(erased) == len(firsts) and may_be is None:
                 return Decision("erased", erased[0], "the patient has erased a record of this kind, day and length")
             if not delivery.how.is_new:
                 return Decision("ask", erased[0], "it may be a record that the patient has erased", tuple(erased))

@@ -12,6 +12,7 @@ from threading import Lock
 from weakref import WeakKeyDictionary
 
 from node.contracts.entries import PEOPLE, RECORDS, Patient
+from node.contracts.policy import UNDATED
 from node.contracts.record_state import load_versions
 from node.records.deposits import About
 from node.records.fact_index import StoredIndex
@@ -72,4 +73,14 @@ def filled_by(lost: dict[bytes, Outline], about: About, sizes_bytes: Container[i
         and each.days == about.days
         # A later result of the same day often has the same length. Only a planned event is days ahead.
         and not _CLOCKS_APART_MS < moment_ms - each.time_ms < _DAY_MS
+    ]
+
+
+def resembling(lost: dict[bytes, Outline], about: About) -> list[bytes]:
+    """Return the lost versions that share a category and a day with a content, whatever their length is."""
+    first, last = about.days or UNDATED
+    return [
+        version
+        for version, each in lost.items()
+        if not each.categories.isdisjoint(about.categories) and first <= each.days[1] and each.days[0] <= last
     ]

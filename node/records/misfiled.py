@@ -19,7 +19,7 @@ from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import DIGIT, IdKind
-from node.contracts.entries import PEOPLE, RECORDS, Patient
+from node.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, acts_for
 from node.contracts.record_state import load_versions
 from node.fhir.elements import FhirError
 from node.fhir.facts import RECORD_URN, Facts, facts_in
@@ -406,7 +406,7 @@ _LINK = re.compile(f"{RECORD_URN}({IdKind.RECORD.prefix}{DIGIT}+)".encode())
 _UUID = re.compile(rb'"urn:uuid:([^"]+)"')
 _RECORDS_MAX = 1 << 40
 _UNREADABLE = (BlobError, SealError, BlobDamagedError, BlobNotFoundError, FhirError)
-_ONLY_THIS_RECORD = ("record.erased", "record.unclear", "record.too_large")
+_ONLY_THIS_RECORD = ("record.erased", "record.unclear", "record.too_large", "record.not_held")
 
 
 class MoveWish(msgspec.Struct, frozen=True, kw_only=True):
@@ -452,13 +452,16 @@ class NumberMover:
         Raises the same errors as ``Filing.deliver``.
         """
         wrong = [number for number in wish.numbers if await self.owner(number) != target]
-        # The named numbers come last. As long as they are wrong, a repeated request finds the others.
-        numbers = [*await in_thread(partial(self._numbers.companions, wrong, only_ids=wish.only)), *wrong]
+        numbers = await in_thread(self._moving_numbers, wish, wrong, target)
         plan = await in_thread(self._plan, wish, target, numbers)
-        left, moved, refused = dict.fromkeys(plan.moving), list[MovedRecord](), list[UnreadableRecord]()
+        ended = await in_thread(lambda: {*filter(self._has_ended, plan.moving)})
+        left = dict.fromkeys(each for each in plan.moving if each not in ended)
+        moved, refused = list[MovedRecord](), list[UnreadableRecord]()
         if not wish.dry_run:
             await in_thread(self._keep_exclusions, target, numbers)
             await self._numbers.link(target, numbers, cause)
+            for record in ended:
+                await self._close(record, target)
             end_s = trio.current_time() + PAGE_S
             while left and (not moved or trio.current_time() < end_s):
                 record = await in_thread(self._take_next, left)
@@ -468,6 +471,7 @@ class NumberMover:
                 except (FilingError, *_UNREADABLE) as error:
                     if error.code not in _ONLY_THIS_RECORD and isinstance(error, FilingError):
                         raise
+                    await self._close(record, target)
                     refused.append(UnreadableRecord(record=IdKind.RECORD.id(record), code=error.code, why=str(error)))
         return MoveProgress(
             patient=encode_did(target),
@@ -491,44 +495,62 @@ class NumberMover:
             raise FilingError(Obstacle.UNKNOWN, "patient.unknown", detail, field="number", hint=hint)
         return owner
 
+    def _moving_numbers(self, wish: MoveWish, wrong: Sequence[str], target: bytes) -> list[str]:
+        """Return the ``wrong`` numbers last. As long as they are wrong, a repeated request finds the others."""
+        sources = self._sources(wish.numbers, target) if wish.all and not wish.only else ()
+        numbers = [*(each for source in sources for each in self._numbers.renumberings(wish.numbers, source)), *wrong]
+        return [*self._numbers.companions(numbers, only_ids=wish.only), *numbers]
+
+    def _sources(self, numbers: Sequence[str], target: bytes) -> list[bytes]:
+        """Return the other files that have or had some numbers."""
+        former = {each.source for number in numbers for each in self._numbers.moves(number)}
+        return sorted(former.union(filter(None, map(self._numbers.owner, numbers))) - {target})
+
     def _keep_exclusions(self, target: bytes, numbers: Sequence[str]) -> None:
         """Let the exclusions of a file that loses these numbers apply to the target, if both may be one person's.
 
-        They are two people's if the file is frozen, or keeps another number of the same system.
+        They are two people's if the file is frozen, or keeps another patient's number of the same system.
         """
         state, systems = self._parts.ledger.state, {each.rpartition("|")[0] for each in numbers} - {""}
         for source in {*filter(None, map(self._numbers.owner, numbers))} - {target}:
-            kept = {each.rpartition("|")[0] for each in self._numbers.numbers_of(source) if each not in numbers}
-            if kept & systems:
+            kept = {*self._numbers.numbers_of(source)} - {*numbers, *self._numbers.renumberings(numbers, source)}
+            if any(each.rpartition("|")[0] in systems for each in kept):
                 continue
-            if has_exclusion(state, source) and not self._parts.closures.freezes(source):
+            linked, _ = self._other_files.linked(state, source)
+            if any(has_exclusion(state, each) for each in linked) and not self._parts.closures.freezes(source):
                 self._other_files.add_source(target, source)
             # These have fitted the name, which follows the number.
             for namesake in {*self._other_files.relations(source).possible_files} - {target}:
                 self._other_files.add_source(target, namesake)
 
-    def _keep_former_id(self, target: bytes, old: bytes, new: bytes) -> None:
-        """Let an exclusion of single records find one that has moved."""
-        state = self._parts.ledger.state
-        entry = RECORDS.get(state, old)
-        assert entry is not None, "a registered record has moved"
-        if entry.patient in self._other_files.relations(target).possible_files and denied_records(state, entry.patient):
-            self._other_files.add_source(target, entry.patient, ((new, old),))
+    def _keep_former_ids(self, target: bytes, old: bytes, new: bytes) -> None:
+        """Let an exclusion of single records find one that has moved, also several times."""
+        state, files = self._parts.ledger.state, self._other_files
+        moved, versions = files.relations(self._entry(old).patient).moved, load_versions(state, old)
+        for former in (old, *(earlier for later, earlier in moved if later in versions)):
+            patient = self._entry(former).patient
+            if patient in files.relations(target).possible_files and denied_records(state, patient):
+                files.add_source(target, patient, ((new, former),))
+
+    def _entry(self, version: bytes) -> RecordEntry:
+        entry = RECORDS.get(self._parts.ledger.state, version)
+        assert entry is not None, "the record is in its patient's list"
+        return entry
 
     def _plan(self, wish: MoveWish, target: bytes, numbers: Sequence[str]) -> _MovePlan:
         """Sort the records of everybody who had these numbers wrongly. ``numbers`` are about to move."""
         known, plan = self._numbers, _MovePlan([], [], [])
-        sources = {each.source for number in wish.numbers for each in known.moves(number)}
-        sources |= {owner for number in numbers if (owner := known.owner(number))}
-        for source in sorted(sources - {target}):
+        for source in self._sources(wish.numbers, target):
             gone = [each for each in known.numbers_of(target) if source in {m.source for m in known.moves(each)}]
             kept = [each for each in known.numbers_of(source) if each not in numbers]
             plan.kept_numbers.extend(kept)
             wrong, own = known.digests({*gone, *numbers}), known.digests(kept)
+            # The renumbering itself may have been the mistake, so a person decides.
+            doubtful = wrong | known.digests(known.renumberings(wish.numbers, source))
             for record, came_by in self._records_of(source).items():
                 if self._is_begun(record) or (came_by & wrong and not came_by & own):
                     plan.moving.append(record)
-                elif came_by & wrong or not came_by & own:
+                elif came_by & doubtful or not came_by & own:
                     plan.undecided.append(record)
         named = {load_versions(self._parts.ledger.state, _named_record(each))[0] for each in wish.records}
         chosen = {*plan.undecided} if wish.all else named
@@ -538,7 +560,7 @@ class NumberMover:
         )
 
     def _records_of(self, patient: bytes) -> dict[bytes, frozenset[str]]:
-        """Return the records of a patient that can move, oldest first, with the digests of the numbers they came by."""
+        """Return the records that a file can lose, oldest first, with the digests of the numbers they came by."""
         state, known = self._parts.ledger.state, self._parts.known
         known.index_of(patient)
         found = PEOPLE.get(state, patient)
@@ -547,13 +569,26 @@ class NumberMover:
         deliveries, records = self._numbers.deliveries(listed), {}
         for record in reversed(listed):
             versions = load_versions(state, record)
-            stored = known.find(versions[-1]) if record == versions[0] else None
-            if stored is None or stored.facts is None or known.is_erased(versions[-1]):
-                continue
-            if not stored.facts.withdrawn or self._is_begun(record):
+            is_own = any(acts_for(known.member, self._entry(each).custodian, state) for each in versions)
+            if record == versions[0] and is_own and not (self._has_ended(record) and self._is_closed(versions)):
                 noted = frozenset[str]().union(*(deliveries.get(each, ()) for each in versions))
                 records[record] = noted or self._numbers.digests(self._numbers_in(versions[-1]))
         return records
+
+    def _has_ended(self, record: bytes) -> bool:
+        """Tell whether a record is withdrawn or erased. It does not move, but a version of it may still open."""
+        known, newest = self._parts.known, load_versions(self._parts.ledger.state, record)[-1]
+        stored = known.find(newest)
+        is_withdrawn = bool(stored and stored.facts and stored.facts.withdrawn)
+        return known.is_erased(newest) or (is_withdrawn and not self._is_begun(record))
+
+    def _is_closed(self, versions: Sequence[bytes]) -> bool:
+        return self._parts.closures.is_misfiled(versions[-1]) or not any(map(self._parts.known.data_keys.has, versions))
+
+    async def _close(self, record: bytes, target: bytes) -> None:
+        """Close a record that stays in the wrong file. A backup or another holder may still have a lost one."""
+        versions = load_versions(self._parts.ledger.state, record)
+        await self._parts.closures.misfile(versions, len(versions), target)
 
     def _numbers_in(self, version: bytes) -> list[str]:
         """Return the numbers that a record names. Earlier releases did not store by which number a record came."""
@@ -588,7 +623,7 @@ class NumberMover:
         await in_thread(self._numbers.keep_record_move, record, RecordMove(version))
         made = (await self._filing.move(version, target, content)).deposited
         assert made is not None, "the filing refuses a record that it does not add"
-        await in_thread(self._keep_former_id, target, record, made.record)
+        await in_thread(self._keep_former_ids, target, record, made.record)
         await self._numbers.note_delivery([made.record], numbers)
         await in_thread(self._numbers.keep_record_move, record, RecordMove(version, made.record))
         return made.record
@@ -617,8 +652,10 @@ class NumberMover:
         return b""
 
     def _content(self, version: bytes) -> bytes:
-        entry, held = RECORDS.get(self._parts.ledger.state, version), self._parts.held
-        assert entry is not None, "the record is in its patient's list"
+        entry, held, stored = self._entry(version), self._parts.held, self._parts.known.find(version)
+        if stored is None or stored.facts is None:
+            detail = "its newest version is lost, or is another hospital's; add it to the right patient again"
+            raise FilingError(Obstacle.UNKNOWN, "record.not_held", detail)
         if held.place(version, entry)[1] > RESOURCE_BYTES_MAX:
             detail = "it is too large to be moved; add its file to the right patient, and withdraw it"
             raise FilingError(Obstacle.TOO_LARGE, "record.too_large", detail)

@@ -100,6 +100,7 @@ class How(msgspec.Struct, frozen=True, kw_only=True):
         is_new: the sender says that it is a new record.
         is_again: a person says that the erased ``record`` must be added again.
         is_checked: the sender has seen the newest version (``If-Match``).
+        may_be: the erased records without facts that it may be; None if the sender keeps no list of what it has sent.
     """
 
     pairing: Pairing = Pairing()
@@ -109,6 +110,7 @@ class How(msgspec.Struct, frozen=True, kw_only=True):
     is_new: bool = False
     is_again: bool = False
     is_checked: bool = False
+    may_be: frozenset[str] | None = None
 
 
 class Decision(NamedTuple):
@@ -254,7 +256,7 @@ def _put(known: Sequence[Document], elsewhere: Sequence[Document], new: Facts, h
     """Find the record that an update names. Without one, the update creates a record, as FHIR allows."""
     if how.put == "id":
         found = _best_first([each for each in known if _has_id(each, new)], new)[:1]
-        moved = [each for each in elsewhere if _has_id(each, new) and _is_current(each)]
+        moved = [each for each in elsewhere if _has_id(each, new) and not each.newest.withdrawn]
     else:
         found, moved = _live_or_all([each for each in known if how.target in each.names]), []
     if len(found) > 1:
@@ -262,7 +264,9 @@ def _put(known: Sequence[Document], elsewhere: Sequence[Document], new: Facts, h
     if found:
         return found[0]
     if moved:
-        return _ask(f"{_ELSEWHERE}: was it moved?", moved)
+        # The other file may be the same person's.
+        question = "it was erased in another file: by this patient?"
+        return _ask(question if moved[0].is_erased else f"{_ELSEWHERE}: was it moved?", moved)
     # It may have come before under another name. That must not bring back an erased record, or replace another.
     return _unaddressed(known, elsewhere, new, how)
 

@@ -42,6 +42,7 @@ from node.records.deposits import adopt_withdrawal, copy_withdrawal
 from node.records.held_records import load_links
 from node.records.misfiled import link_by_facts
 from node.records.registrations import current_id, owed_in
+from node.source.former_copies import adopt_source
 from node.vault.data_keys import DataKeys
 from node.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
 from node.vault.folder import Folder
@@ -191,6 +192,7 @@ class _Adoption:
         renamed = partial(parts.patient_names.adopted_number, self._names, self._member)
         await in_thread(adopt_desk_notes, self._keys, parts.data_keys, renamed)
         await in_thread(adopt_relations, self._keys, parts.data_keys)
+        await in_thread(adopt_source, self._keys, parts.data_keys)
         await parts.closures.adopt(self._keys)
         for patient in patients:
             await in_thread(parts.patient_names.adopt_patient, self._names, self._member, patient)

@@ -8,8 +8,10 @@
 | ``patients`` | finds the EHR's patient for a number, and ``births`` for a name. ``directory`` serves emergencies |
 | ``checks`` | tries all of this for ``caretrace source test`` |
 | ``merges`` | decides which of those patients are a file's person, and undoes a wrong merge |
+| ``merged_restrictions`` | passes objections and protections on in a merge, and takes them back |
 | ``occasions`` | tells whether a consent, a treatment or an emergency needs a file |
 | ``progress`` | stores what was copied of each file, and what was refused. ``targets`` lends that to one task |
+| ``former_copies`` | adds what was copied before a number has moved, or by a predecessor |
 | ``intake`` | hands resources to ``node.records.filing``, and withdraws deleted ones |
 | ``pulls`` | brings one file in step with the EHR. ``followers`` decides when |
 | ``lacks`` | works out what a file lacks. ``gaps`` tells searches, also those of other hospitals |

@@ -5,16 +5,17 @@ A message is only a doorbell. The node takes the patient's number, name and birt
 
 import logging
 from collections.abc import Callable, Sequence
+from itertools import combinations
 from shlex import quote
 from weakref import WeakValueDictionary
 
 import trio
-from msgspec.structs import replace
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import Value
 from caretrace.protocol.treatment import DeclareTreatment, EndTreatment, Reason
 from node.config import SourceSettings
+from node.contracts.entries import all_names
 from node.contracts.treatment import TREATMENT_GROUND, load_treatment
 from node.fhir.hl7v2_acknowledgements import Rejection, acknowledgement
 from node.fhir.hl7v2_notices import Identifier, Notice, Subject, control_id, read_notice
@@ -133,8 +134,8 @@ class Admissions:
         """Carry out an event for one patient, unless this message was carried out before."""
         patient, histories = await self._owner(numbers), self._progress.histories
         all_numbers = [*numbers, *(await self._pulls.numbers_of(patient) if patient else ())]
-        history = await in_thread(histories.of, all_numbers)
         texts = (f"{notice.fingerprint} {notice.subjects.index(subject)}", notice.visit, notice.former_visit)
+        history = await in_thread(histories.of, all_numbers, texts)
         message, visit, former_visit = await in_thread(lambda: [*map(histories.key, texts)])
         if message in history.messages:
             return
@@ -219,19 +220,22 @@ class Admissions:
             await self._commit(DeclareTreatment(patient, start_s, end_s, reason), "treatment.same")
 
     async def _discharge(self, patient: bytes, reason: Reason) -> None:
-        treatment = load_treatment(self._context.state, patient, self._context.member, self._context.now_s())
-        if self._settings.treatment_days and treatment and (reason == "inpatient" or treatment.reason == reason):
+        """End this hospital's treatment and those of its predecessors, unless one has another reason."""
+        state, now_s = self._context.state, self._context.now_s()
+        treatments = (load_treatment(state, patient, name, now_s) for name in all_names(self._context.member, state))
+        reasons = {each.reason for each in treatments if each}
+        if self._settings.treatment_days and reasons and (reason == "inpatient" or reasons == {reason}):
             await self._commit(EndTreatment(patient), "treatment.not_found")
 
     async def _merge(self, number: str, merged: Sequence[str], event: str) -> None:
         """Give both numbers to the file that has one of them. Two files are joined only by a person."""
         for old in merged:
             before, survivor = await self._owner([old]), await self._owner([number])
-            if objection := await in_thread(self._registrar.objections.find, [old]):
-                await in_thread(self._registrar.objections.add, replace(objection, number=number))
-            await self._registrar.protections.pass_on(old, number)
+            await self._merges.restrictions.pass_on(old, number, is_merge=event != RENUMBERING)
             if before and not survivor:
                 await self._link(before, number, old)
+                if event == RENUMBERING:
+                    await in_thread(self._numbers.note_renumbering, old, number)
             elif survivor and not before and event != RENUMBERING:
                 # The duplicate may keep its records, and not every EHR links it to the survivor.
                 await self._link(survivor, old, number)
@@ -250,6 +254,8 @@ class Admissions:
     async def _unlink(self, subjects: Sequence[Subject]) -> None:
         """Separate patients who are not one person. A file that has the numbers of both keeps the one who fits it."""
         people = [(self._own(each.identifiers, "PID-3"), traits_of([each.resource])) for each in subjects]
+        for (one, _), (other, _) in combinations(people, 2):
+            await self._merges.restrictions.take_back(one, other)
         for patient in filter(None, dict.fromkeys([await self._owner(numbers) for numbers, _ in people])):
             own = await self._pulls.numbers_of(patient)
             ranked = [

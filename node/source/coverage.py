@@ -86,10 +86,10 @@ class Coverage:
     async def _unfollowed(self, patient: bytes, question: Question) -> FileCoverage:
         """Answer for a file that is not kept in step."""
         is_read = question.is_own or self._pulls.occasions.of(patient, is_requested=False, with_demands=False)
-        return FileCoverage(lacks=await self._lacks_of_unfollowed(patient) if is_read else ())
+        return FileCoverage(lacks=await self._lacks_of_unfollowed(patient, is_own=question.is_own) if is_read else ())
 
-    async def _lacks_of_unfollowed(self, patient: bytes) -> tuple[Lack, ...]:
-        return (Lack(cause, ()),) if (cause := await self._pulls.why_unfollowed(patient)) else ()
+    async def _lacks_of_unfollowed(self, patient: bytes, *, is_own: bool = False) -> tuple[Lack, ...]:
+        return (Lack(cause, ()),) if (cause := await self._pulls.why_unfollowed(patient, is_own_look=is_own)) else ()
 
     async def copy_for_study(
         self, patients: Sequence[bytes], categories: Collection[str], timeout_s: float

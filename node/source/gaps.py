@@ -13,12 +13,16 @@ import trio
 from msgspec.structs import replace
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
-from caretrace.protocol.codec import Bytes32, Form, MemberName, Uint, Value, encode
+from caretrace.protocol.codec import Bytes32, DecodeError, Form, MemberName, Uint, Value, encode
 from node.contracts.entries import CUSTODIANS, MEMBER_NAMES, PEOPLE, acts_for, former_hospitals, present_name
+from node.contracts.signers import acting_names
 from node.member.context import MemberContext
+from node.member.custodian import PeerUnreachableError
 from node.member.peer_service import PeerService
 from node.member.threads import in_thread
+from node.network.peers import NO_SUCH_SERVICE
 from node.source.lacks import FRESH_KINDS, REREAD_S, FileCoverage, Kinds, Lack, Question, shown_gap
+from node.source.occasions import may_add
 from node.vault.data_keys import DataKeys
 from node.vault.errors import VaultError
 from node.views.rendering import show_time_ms
@@ -26,7 +30,7 @@ from node.views.rendering import show_time_ms
 REQUEST_TIMEOUT_S = 2.0
 """A clinician waits for this."""
 SILENCE_S = 60.0
-"""How long a member is not asked again if it has never answered. Older releases never do."""
+"""How long a member is not asked again if it does not answer, and that is no gap."""
 _SOURCES = b"members with a source"
 
 log = logging.getLogger("caretrace.source")
@@ -118,7 +122,8 @@ class Gaps:
             self._sources = {*_MEMBERS.decode(stored)} if stored else set()
         found, sources, now = dict[str, FileCoverage](), self._sources, trio.current_time()
         # A hospital can take its first export without a restart, so those of the patient are always asked.
-        before, unasked = {*sources}, self._without_source - self._hospitals_of(patient)
+        skipped = {member for member, until in self._skipped_until.items() if now < until}
+        before, unasked = {*sources}, (self._without_source | skipped) - self._hospitals_of(patient)
 
         async def ask(member: str) -> None:
             found[member] = await self._coverage_at(member, patient, question, sources)
@@ -126,8 +131,8 @@ class Gaps:
                 found[member] = await self._coverage_at(member, patient, replace(question, is_export=False), sources)
 
         async with trio.open_nursery() as nursery:
-            for member in MEMBER_NAMES.get(self._context.state):
-                if member not in unasked and self._skipped_until.get(member, now) <= now:
+            for member in acting_names(MEMBER_NAMES.get(self._context.state), self._context.state):
+                if member not in unasked and not (member in skipped and member in self._without_source):
                     nursery.start_soon(ask, member)
         if sources != before:
             try:
@@ -142,7 +147,8 @@ class Gaps:
             return await self._own_coverage(patient, question) or FileCoverage()
         answer = await self._ask(member, GapRequest(patient, context.ledger.head.height, question))
         if answer is None:
-            if member in sources and member in self._hospitals_of(patient):
+            may_copy = member in sources and may_add(context.state, patient, member, context.wall_ms())
+            if may_copy or (member not in self._without_source and member in self._hospitals_of(patient)):
                 return _UNREACHABLE
             self._skipped_until[member] = trio.current_time() + (0 if member in sources else SILENCE_S)
             return FileCoverage()
@@ -167,14 +173,17 @@ class Gaps:
             return _UNREACHABLE
 
     async def _ask(self, member: str, request: GapRequest) -> GapAnswer | None:
-        """Return a member's answer, also if it runs release 0.6.0."""
+        """Return a member's answer, also if it runs release 0.6.0. Earlier ones have no source."""
         peers, deadline = self._context.peers, trio.current_time() + REQUEST_TIMEOUT_S
         if answer := await GAPS_SERVICE.ask(peers, member, request):
             return answer
         left_s, asked = deadline - trio.current_time(), FirstGapRequest(request.patient, request.height)
-        first = await FIRST_GAPS_SERVICE.ask(peers, member, asked, left_s) if left_s > 0 else None
-        if first is None:
+        if left_s <= 0:
             return None
+        try:
+            first = await FIRST_GAPS_SERVICE.request(peers, member, asked, left_s)
+        except (PeerUnreachableError, DecodeError) as error:
+            return GapAnswer(0, None) if str(error) == NO_SUCH_SERVICE else None
         coverage = FileCoverage(lacks=tuple(Lack(each.cause, each.kinds) for each in first.lacks))
         return GapAnswer(first.height, coverage if first.has_source else None)
 

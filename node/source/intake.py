@@ -141,6 +141,12 @@ class Intake:
 
         return await in_thread(find) if numbers else []
 
+    async def lost_erasures(self, patient: bytes) -> list[str]:
+        """Return the erased records of a file whose facts are lost, so that the filing cannot recognise them."""
+        known = self._parts.known
+        lost = await in_thread(lambda: known.lost.of(patient, known.index_of(patient)))
+        return [known.first_of(each) for each in lost if known.is_erased(each)]
+
     async def find(self, name: str, server: str, system: str) -> list[tuple[bytes, str]]:
         """Return patient and record of a resource that came from a server, or without one from a system."""
         known, (kind, _, own_id) = self._parts.known, name.partition("/")
@@ -192,8 +198,10 @@ class Intake:
         self, target: Target, parcel: Sequence[_Resource], resources: Mapping[str, bytes], tally: Tally
     ) -> None:
         """File a parcel. If it is refused, file its halves."""
+        erased = await self.lost_erasures(target.patient)
+        unknown = {*erased} - {each.record for each in target.copies.entries.values()} if erased else set()
         try:
-            made = await self._filing.deliver([_entry(target, each) for each in parcel], _GO_ON)
+            made = await self._filing.deliver([_entry(target, each, erased, unknown) for each in parcel], _GO_ON)
         except (FilingError, FhirError, DeliveryError, DepositError, LabelError) as error:
             if isinstance(error, FilingError) and error.obstacle in _TRANSIENT:
                 raise
@@ -251,7 +259,8 @@ def _parcels(resources: Sequence[_Resource]) -> Iterator[list[_Resource]]:
         yield parcel
 
 
-def _entry(target: Target, resource: _Resource) -> Entry:
+def _entry(target: Target, resource: _Resource, erased: Collection[str], unknown: set[str]) -> Entry:
+    """``erased`` are the file's lost erasures. Of the ``unknown`` ones, its list of copies lacks the resource too."""
     filed, answer = resource.filed, target.answers.get(resource.name, "")
     first, last = (int(day.replace("-", "") or 0) for day in (filed.first_day, filed.last_day))
     about = About(
@@ -263,9 +272,13 @@ def _entry(target: Target, resource: _Resource) -> Entry:
     )
     before = target.copies.entries.get(resource.name)
     # After the EHR has moved to another address, only this list knows that its ids are still the same.
-    record = before.record if before and before.server != target.person.server else ""
+    record = before.record if before and (before.server != target.person.server or before.record in erased) else ""
     how = How(
-        put="id", record=record if answer in ("", NEW) else answer, is_new=answer == NEW, is_checked=target.is_live
+        put="id",
+        record=record if answer in ("", NEW) else answer,
+        is_new=answer == NEW,
+        is_checked=target.is_live,
+        may_be=frozenset(unknown.difference(target.copies.ruled_out.get(resource.type, ()))),
     )
     delivery = Delivery(content=resource.content, resource=None, facts=NO_FACTS, about=about, how=how)
     return Entry(delivery, SYSTEM, resource.source)

@@ -12,6 +12,7 @@ from node.fhir.people import Name, Traits, demographics_of, traits_of
 from node.member.threads import in_thread
 from node.people.patient_names import DESK_SYSTEM, PatientNames, PatientNumbers
 from node.source.intake import NO_FILE, Intake, Target
+from node.source.merged_restrictions import MergedRestrictions
 from node.source.patients import EhrPerson, IdentityError, is_replaced
 from node.source.progress import WHOLE_FILE, Problem, ProgressStore
 from node.source.targets import NOBODY, Targets
@@ -38,10 +39,12 @@ class Merges:
         intake: Intake,
         targets: Targets,
         progress: ProgressStore,
+        restrictions: MergedRestrictions,
     ) -> None:
         """``system`` is that of the hospital's numbers."""
         self._system, self._numbers, self._names = system, numbers, names
         self._intake, self._targets, self._progress = intake, targets, progress
+        self.restrictions = restrictions
 
     async def identify(self, patient: bytes, found: EhrPerson) -> tuple[EhrPerson, list[Problem]]:
         """Return those of the patients that a file's numbers have found who are its person, and the open questions.
@@ -156,6 +159,7 @@ class Merges:
         leaving = await in_thread(self._with_companions, target.patient, numbers)
         for record in await self._intake.delivered_by(target.patient, leaving):
             await self._intake.withdraw(target.patient, record, NO_FILE)
+        await self.restrictions.take_back(numbers, {*copies.numbers} - {*numbers})
         await in_thread(self._unlink, leaving)
         copies.numbers = await self._targets.numbers_of(target.patient)
         copies.merged = [[each for each in group if each not in gone] for group in copies.merged]

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 from node.config import Config, Home
 from node.member.context import MemberContext
 from node.member.followers import Follower
+from node.people.forgetting import Forgetting
 from node.people.patient_names import PatientSearch
 from node.people.unclaimed import Registrar
 from node.records.filing import FilingParts
@@ -13,11 +14,13 @@ from node.source.admissions import Admissions, ProblemExpiry
 from node.source.coverage import Coverage
 from node.source.directory import Directory
 from node.source.ehr import Ehr, wait
-from node.source.exports import Exports
+from node.source.exports import UNKNOWN_SERVER, Exports
 from node.source.followers import FirstFacts, Refreshes, WholeFiles
+from node.source.former_copies import FormerCopies
 from node.source.gaps import Gaps
 from node.source.intake import Intake
 from node.source.inventories import Inventories
+from node.source.merged_restrictions import MergedRestrictions
 from node.source.merges import Merges
 from node.source.mllp import Listener
 from node.source.progress import EXPORT_FAILED, HOSPITAL, Problem, ProgressStore
@@ -47,6 +50,7 @@ class Source:
         filing: FilingParts,
         search: PatientSearch,
         registrar: Registrar,
+        forgetting: Forgetting,
         gaps: Gaps,
         sleep: Callable[[float], object] = wait,
     ) -> None:
@@ -55,8 +59,10 @@ class Source:
         data_keys, numbers, intake = filing.known.data_keys, filing.patient_numbers, Intake(filing)
         self.ehr = ehr = Ehr(home, settings, context.wall_ms, sleep)
         self.progress = progress = ProgressStore(data_keys)
-        targets = Targets(context, system, numbers, intake, progress)
-        self.merges = merges = Merges(system, numbers, search.names, intake, targets, progress)
+        former = FormerCopies(context, data_keys, numbers, ehr.base or UNKNOWN_SERVER)
+        targets = Targets(context, system, numbers, intake, progress, former)
+        restrictions = MergedRestrictions(registrar, forgetting)
+        self.merges = merges = Merges(system, numbers, search.names, intake, targets, progress, restrictions)
         self.pulls = pulls = Pulls(context, settings, ehr, registrar, intake, targets, merges, progress)
         self.files = WholeFiles(context, data_keys, pulls)
         self.first = FirstFacts(context, pulls, self.files)

@@ -26,6 +26,8 @@ EXPORT_FAILED = "source.export_failed"
 NOT_EXPORTED = "source.not_exported"
 HOSPITAL = b"hospital"
 """Stands for the patient in problems that have none, such as a refused message."""
+COPIES = "sourced"
+"""The kind of the rows with ``Copies``."""
 
 T = TypeVar("T")
 
@@ -144,6 +146,8 @@ class Copies(msgspec.Struct, kw_only=True):
     the file, and whether a person has checked the file since. ``number`` is the one that the EHR uses for the patient.
 
     ``exported`` has the time of the newest Bulk Data export that had the patient, by type.
+
+    ``ruled_out`` has, by type, the erased records that this hospital has lost, and that no resource of the type is.
     """
 
     numbers: tuple[str, ...] = ()
@@ -155,6 +159,7 @@ class Copies(msgspec.Struct, kw_only=True):
     merged: list[list[str]] = []
     separated: dict[str, bool] = {}
     exported: dict[str, int] = {}
+    ruled_out: dict[str, list[str]] = {}
 
 
 class ProgressStore:
@@ -168,7 +173,7 @@ class ProgressStore:
     def __init__(self, data_keys: DataKeys) -> None:
         """Read nothing yet."""
         self.files: dict[bytes, FileProgress] = {}
-        self._rows, self._copies = data_keys.rows("source"), data_keys.rows("sourced")
+        self._rows, self._copies = data_keys.rows("source"), data_keys.rows(COPIES)
         self.histories = Histories(data_keys)
         self._is_loaded = False
         self._changing = trio.Lock()
@@ -204,7 +209,7 @@ class ProgressStore:
 
     async def copies(self, patient: bytes) -> Copies:
         """Return what was filed for a patient."""
-        return await in_thread(_read, self._copies, patient, Copies, reads_only=True) or Copies()
+        return await in_thread(read_row, self._copies, patient, Copies, reads_only=True) or Copies()
 
     async def keep_copies(self, patient: bytes, copies: Copies) -> None:
         """Store what was filed for a patient. Call it only after the ledger has registered the records."""
@@ -214,7 +219,8 @@ class ProgressStore:
         return {patient: msgspec.msgpack.decode(row, type=FileProgress) for patient, row in self._rows.items()}
 
 
-def _read(rows: SealedRows, patient: bytes, form: type[T]) -> T | None:
+def read_row(rows: SealedRows, patient: bytes, form: type[T]) -> T | None:
+    """Return a list of copies; None if there is none, or it is damaged. This blocks."""
     try:
         row = rows.get(patient)
     except (RowDamagedError, DataKeyDamagedError) as error:

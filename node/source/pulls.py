@@ -14,7 +14,9 @@ import trio
 from msgspec.structs import replace
 
 from node.config import SourceSettings
+from node.contracts.consent import is_closed_by_patient
 from node.contracts.entries import PEOPLE, acts_for, former_hospitals
+from node.contracts.signers import is_unclaimed
 from node.fhir.bundles import PART_TYPES
 from node.fhir.elements import FhirError
 from node.fhir.facts import addresses_in, short_name, stays_by_identifier
@@ -42,6 +44,7 @@ RESULTS = ("DiagnosticReport", "Observation")
 STAYS = ("Encounter", "EpisodeOfCare")
 STAYS_READ_MAX = 20
 """If resources name more unknown stays, one search for all stays is quicker than their reads."""
+OBJECTED = "registration.objected"
 PARTIAL = "source.partial"
 PART_UNREAD = "source.part_unread"
 LABELS_S = 3.0
@@ -93,11 +96,11 @@ class Pulls:
         if not may_add(self._context.state, patient, self._context.member, self._context.wall_ms()):
             return NOT_PERMITTED
         if await self._registrar.has_objected(patient):
-            return "registration.objected"
+            return OBJECTED
         is_forgotten = await in_thread(self._registrar.is_forgotten, await self.numbers_of(patient), reads_only=True)
         return FORGOTTEN if is_forgotten else ""
 
-    async def why_unfollowed(self, patient: bytes) -> str:
+    async def why_unfollowed(self, patient: bytes, *, is_own_look: bool = False) -> str:
         """Return the cause of the gap of a file that is not kept in step; empty if readers are told nothing.
 
         They are told only if the ledger shows that this hospital knows the patient.
@@ -106,7 +109,9 @@ class Pulls:
         person, obstacle = PEOPLE.get(state, patient), await self.obstacle(patient)
         hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
         is_own = any(acts_for(member, each, state) for each in hospitals)
-        if obstacle in (FORGOTTEN, NOT_PERMITTED):
+        # After a claim, an objector reads her file, and so do those whom she lets in.
+        is_open = is_own_look or not (is_unclaimed(state, patient) or is_closed_by_patient(state, patient))
+        if obstacle in (FORGOTTEN, NOT_PERMITTED) or (obstacle == OBJECTED and is_open):
             return "not_copied" if is_own or (await self._progress.copies(patient)).entries else ""
         # The desk has not entered the number, or a restoration has lost it.
         return "identity" if is_own and not obstacle and not await self.numbers_of(patient) else ""
@@ -236,6 +241,8 @@ class Pulls:
             await self._refresh_parts(
                 target, readings, {k: each for k, each in found.items() if k not in changed}, tally
             )
+            if not tally.problems and (erased := await self._intake.lost_erasures(patient)):
+                target.copies.ruled_out = target.copies.ruled_out | dict.fromkeys(kinds, erased)
             await self._finish(patient, readings, tally)
 
     async def _refresh_parts(

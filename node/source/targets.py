@@ -12,6 +12,7 @@ from node.contracts.entries import PEOPLE, Patient
 from node.member.context import MemberContext
 from node.member.threads import in_thread
 from node.people.patient_names import DESK_SYSTEM, PatientNumbers
+from node.source.former_copies import FormerCopies
 from node.source.intake import NO_FILE, Intake, Target
 from node.source.patients import EhrPerson
 from node.source.progress import Copies, ProgressStore
@@ -24,11 +25,17 @@ class Targets:
     """The files of one member's patients."""
 
     def __init__(
-        self, context: MemberContext, system: str, numbers: PatientNumbers, intake: Intake, progress: ProgressStore
+        self,
+        context: MemberContext,
+        system: str,
+        numbers: PatientNumbers,
+        intake: Intake,
+        progress: ProgressStore,
+        former: FormerCopies,
     ) -> None:
         """``system`` is that of the hospital's numbers."""
         self._context, self._system, self._numbers = context, system, numbers
-        self._intake, self._progress = intake, progress
+        self._intake, self._progress, self._former = intake, progress, former
         self._locks = WeakValueDictionary[bytes, trio.Lock]()
 
     async def numbers_of(self, patient: bytes) -> tuple[str, ...]:
@@ -44,6 +51,7 @@ class Targets:
         async with self._locks.setdefault(patient, trio.Lock()):
             stored, numbers = await self._progress.copies(patient), await self.numbers_of(patient)
             copies = self._current(patient, stored, numbers)
+            await in_thread(self._former.add_to, patient, copies)
             labels = {each: person.number_of(each, self._system) for each in person.ids}
             copies.patients |= labels
             person = person.without({each for each, number in labels.items() if number in copies.separated})

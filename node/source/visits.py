@@ -6,6 +6,7 @@ digests and times.
 
 import logging
 from collections.abc import Mapping, Sequence
+from hashlib import blake2b
 from typing import Literal
 
 import msgspec
@@ -18,6 +19,8 @@ DAY_MS = 86_400_000
 KEPT_MS = 365 * DAY_MS
 KEPT_MAX = 256
 """How many visits, and how many messages, are kept under one number."""
+_PURPOSE = b"CARETRACE/visits/1"
+_FORMER_KEYS = b"keys of adopted visits"
 
 log = logging.getLogger("caretrace.source")
 
@@ -101,18 +104,42 @@ class Histories:
     def __init__(self, data_keys: DataKeys) -> None:
         """Read nothing yet."""
         self._expired_ms = 0
-        self._rows, self._digest = data_keys.rows("visits"), data_keys.digest
+        self._rows, self._data_keys = data_keys.rows("visits"), data_keys
+
+    def adopt(self, old: DataKeys) -> None:
+        """Add a predecessor's histories, with the keys of their digests."""
+        theirs, keys = Histories(old), self._former_keys()
+        if rows := [*theirs._rows.items()]:
+            keys += [each for each in (old.derived_key(_PURPOSE), *theirs._former_keys()) if each not in keys]
+            self._data_keys.keep_known(_FORMER_KEYS, msgspec.msgpack.encode(keys))
+        with self._rows.store.together():
+            for name, row in rows:
+                self._rows.put(name, row)
+
+    def _digest(self, text: str, former_key: bytes = b"") -> str:
+        key = former_key or self._data_keys.derived_key(_PURPOSE)
+        return blake2b(text.encode(errors="surrogatepass"), digest_size=12, key=key).hexdigest()
+
+    def _former_keys(self) -> list[bytes]:
+        stored = self._data_keys.find_known(_FORMER_KEYS)
+        return msgspec.msgpack.decode(stored, type=list[bytes]) if stored else []
 
     def key(self, text: str) -> str:
         """Return the digest by which a history names a visit or a message; empty for no text."""
         return self._digest(text) if text else ""
 
-    def of(self, numbers: Sequence[str]) -> History:
-        """Return what is known under all numbers of a patient."""
-        found = [self._read(self._digest(each).encode()) for each in dict.fromkeys(numbers)]
+    def of(self, numbers: Sequence[str], texts: Sequence[str] = ()) -> History:
+        """Return what is known under all numbers of a patient. Also a predecessor's ``texts`` have their ``key``."""
+        keys = [*self._former_keys(), b""]
+        own = {self._digest(text, key): self.key(text) for key in keys for text in texts}
+        found = [self._read(self._digest(each, key).encode()) for key in keys for each in dict.fromkeys(numbers)]
         visits = sorted((pair for each in found for pair in each.visits.items()), key=lambda pair: pair[1].seen_ms)
         messages = sorted((pair for each in found for pair in each.messages.items()), key=lambda pair: pair[1])
-        return History(dict(visits), dict(messages), max(each.protected_s for each in found))
+        return History(
+            {own.get(key, key): each for key, each in visits},
+            {own.get(key, key): each for key, each in messages},
+            max(each.protected_s for each in found),
+        )
 
     def keep(self, numbers: Sequence[str], history: History) -> None:
         """Store a history under the numbers of a message."""

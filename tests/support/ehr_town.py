@@ -1,12 +1,13 @@
 """North reads a mock EHR, and physicians of south search its patients through their gateway. All in one process."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Any
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.consent import Provision
+from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import ProposeAnyChange, SetTreatmentGround, VoteOn
 from caretrace.protocol.transaction import derived_id
 from node.config import Config, SourceSettings
@@ -43,14 +44,14 @@ class Town:
         old = self.north
         gone = [old.wholes, old.deposits.registrations, *old.source.followers]
         self.chain.followers[:] = [each for each in self.chain.followers if each not in gone]
-        self.north = north = MemberNode("north", old.folder, self.chain)
+        self.north = north = MemberNode(old.name, old.folder, self.chain, old.custodian)
         north.registrar.is_on = registers
         source = SourceSettings(**({"fhir": self.ehr.base, "fresh_seconds": 3600} | settings))
-        config = Config(name="north", listen=(), patient_number_system=SYSTEM, source=source)
+        config = Config(name=old.name, listen=(), patient_number_system=SYSTEM, source=source)
         north.source = north.new_source(config, sleep=self.pauses.append)
         self.chain.followers += north.source.followers
-        north.peers.nodes = self.south.peers.nodes = {"north": north, "south": self.south}
-        self.south.gaps.on_connected("north")
+        north.peers.nodes = self.south.peers.nodes = {old.name: north, "south": self.south}
+        self.south.gaps.on_connected(old.name)
 
     async def link(self, who: Actor, number: str) -> None:
         self.chain.register(who)
@@ -103,6 +104,20 @@ class Town:
         found, codes = await self.search(kind, did)
         assert codes == []
         return sorted((each.get("code") or each["medicationCodeableConcept"])["text"] for each in found)
+
+    async def record_of(self, resource: dict[str, Any]) -> bytes:
+        """The record that a resource of Pia has become."""
+        entries = (await self.source.progress.copies(PIA.key)).entries
+        return IdKind.RECORD.parse(entries[f"{resource['resourceType']}/{resource['id']}"].record)
+
+    @contextmanager
+    def losing(self) -> Iterator[None]:
+        """Set north's store back to its state before this block, as a restoration does."""
+        store = self.north.store
+        backup = dict(store.rows())
+        yield
+        store.change(dict.fromkeys(dict(store.rows())) | backup)
+        self.north.known.read_again()
 
     async def problems(self) -> list[tuple[str, str]]:
         return sorted((each.entry, each.code) for _, each in await self.source.problems())

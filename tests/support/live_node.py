@@ -313,15 +313,19 @@ class MemberNode:
         """The member's way to its EHR. It has none unless a test assigns the result of ``new_source``."""
         return self.new_source(Config(name=self.name, listen=()))
 
-    def new_source(self, config: Config, **more: Callable[[float], object]) -> Source:
+    @property
+    def filing(self) -> FilingParts:
         own = {
             name: getattr(self, name)
             for name in ("deposits", "known", "held", "misfiled", "closures", "wholes", "turns")
         }
-        chain, people = self._chain, (self.patient_search, self.registrar)
+        chain = self._chain
         shared = {"ledger": chain.kept, "commits": chain.commits, "wall_ms": chain.wall_ms}
-        filing = FilingParts(**own, **shared, patient_numbers=self.patient_numbers)
-        return Source(Home(self.folder), config, self.context, filing, *people, self.gaps, **more)
+        return FilingParts(**own, **shared, patient_numbers=self.patient_numbers)
+
+    def new_source(self, config: Config, **more: Callable[[float], object]) -> Source:
+        people = (self.patient_search, self.registrar, self.forgetting)
+        return Source(Home(self.folder), config, self.context, self.filing, *people, self.gaps, **more)
 
     async def _forget_mail(self, person: bytes) -> bool:
         return await self.messages.forget(person)

@@ -125,4 +125,5 @@ async def test_after_the_claim_only_the_objector_reads_and_those_whom_she_lets_i
     reads = [await town.read("PATRQT", NEW, "north"), await town.read("TREAT"), await town.read()]
 
     assert reads == ["served", "served", "registration.objected"]
+    assert await town.north.source.pulls.why_unfollowed(town.did) == "not_copied"
     assert await town.north.registrar.has_objected(town.did)

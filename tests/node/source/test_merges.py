@@ -198,3 +198,52 @@ async def test_every_type_is_due_again_once_it_is_certain_who_the_patient_is(tow
     await town.source.pulls.pull(PIA.key, ["Condition"])
 
     assert (await town.problems(), await town.source.pulls.due(PIA.key)) == ([], [ALLERGY])
+
+
+def objectors(town):
+    return sorted(each.number.partition("|")[2] for each in town.north.registrar.objections.all())
+
+
+async def note_objection(town, number, *, is_withdrawn=False):
+    await town.north.forgetting.note_objection([f"{SYSTEM}|{number}"], "desk", is_withdrawn=is_withdrawn)
+
+
+@pytest.mark.parametrize("objects_too", ["", "before", "after"])
+async def test_an_undone_merge_leaves_each_patient_only_their_own_objection(town, objects_too):
+    una = patient("p7", "5007", "Meyer", "Una")
+    await note_objection(town, "5007")
+    for _ in range(2):
+        if objects_too == "before":
+            await note_objection(town, "4800")
+        await send(town, "A40", pid(BRUNO), "MRG|5007")
+        assert objectors(town) == ["4800", "5007"]
+        if objects_too == "after":
+            await note_objection(town, "4800")
+
+        await send(town, "A37", pid(BRUNO), pid(una))
+
+        assert objectors(town) == (["4800", "5007"] if objects_too else ["5007"])
+
+
+@pytest.mark.parametrize(("survivor", "duplicate"), [(BRUNO, "4711"), (OWN, "4800")])
+async def test_a_person_who_separates_two_patients_ends_what_their_merge_has_passed_on(town, survivor, duplicate):
+    protections, both = town.north.protections, [f"{SYSTEM}|{each}" for each in ("4711", "4800")]
+    await note_objection(town, duplicate)
+    await protections.learn([f"{SYSTEM}|{duplicate}"], {"ARV LOC": True})
+    await send(town, "A40", pid(survivor), f"MRG|{duplicate}")
+    assert [protections.policy_for([each]) for each in both] == ["closed", "closed"]
+
+    await town.source.merges.separate(PIA.key, both[1:], is_checked=True)
+
+    protected = [each for each in both if protections.policy_for([each]) != "open"]
+    assert (objectors(town), protected) == ([duplicate], [f"{SYSTEM}|{duplicate}"])
+
+
+async def test_a_merge_passes_on_an_objection_that_is_older_than_a_withdrawal_of_the_survivor(town):
+    for number, is_withdrawn in (("5007", False), ("4800", False), ("4800", True)):
+        await note_objection(town, number, is_withdrawn=is_withdrawn)
+
+    await send(town, "A40", pid(BRUNO), "MRG|5007")
+    await town.north.forgetting.step()
+
+    assert objectors(town) == ["4800", "5007"]

@@ -387,6 +387,14 @@ async def test_a_hospital_with_a_source_that_does_not_answer_makes_a_search_inco
     assert [(each.member, each.cause) for each in (await restarted.find(PIA.key)).gaps] == [("north", "unreachable")]
 
 
+async def test_the_patient_s_hospital_is_a_gap_if_it_is_down_before_the_first_request(town):
+    town.grant()
+    del town.south.peers.nodes["north"]
+    await town.south.gaps.find(MAX.key)
+
+    assert [await town.search(ALLERGY) for _ in range(2)] == [([], ["source.unreachable"])] * 2
+
+
 # --- Patients without a key -------------------------------------------------------------------------------------------
 
 

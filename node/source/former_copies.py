@@ -1,0 +1,81 @@
+"""Finds what was copied for a file under another DID, or by a predecessor of this hospital.
+
+Only a file's list of copies tells which resource a record is. A record that it lacks would outlast its deletion in the
+EHR, and an undone merge would be followed again. Everything here blocks on the disk.
+"""
+
+from collections.abc import Iterator
+
+import msgspec
+from msgspec.structs import replace
+
+from caretrace.protocol.ids import IdKind
+from node.contracts.entries import RECORDS
+from node.contracts.record_state import load_versions
+from node.member.context import MemberContext
+from node.people.patient_names import PatientNumbers
+from node.source.progress import COPIES, Copies, read_row
+from node.source.visits import Histories
+from node.vault.data_keys import DataKeys
+
+_ADOPTED = "adoptedcopies"
+
+
+def adopt_source(old: DataKeys, own: DataKeys) -> None:
+    """Keep a predecessor's visits and lists of copies. The lists count once this hospital reads the same EHR."""
+    Histories(own).adopt(old)
+    rows = own.rows(_ADOPTED)
+    for patient in {name for kind in (COPIES, _ADOPTED) for name, _ in old.rows(kind).items()}:
+        theirs = [*filter(None, [read_row(old.rows(COPIES), patient, Copies)]), *_adopted(old, patient)]
+        rows.put(patient, msgspec.msgpack.encode(theirs + [e for e in _adopted(own, patient) if e not in theirs]))
+
+
+def _adopted(data_keys: DataKeys, patient: bytes) -> list[Copies]:
+    return read_row(data_keys.rows(_ADOPTED), patient, list[Copies]) or []
+
+
+class FormerCopies:
+    """Completes the lists of one member's files."""
+
+    def __init__(self, context: MemberContext, data_keys: DataKeys, numbers: PatientNumbers, server: str) -> None:
+        """``server`` is the address of this hospital's EHR."""
+        self._context, self._data_keys, self._numbers, self._server = context, data_keys, numbers, server
+
+    def add_to(self, patient: bytes, copies: Copies) -> None:
+        """Add the records that a file has got from other lists, with what those know of the EHR's patients."""
+        for former in self._lists(patient, copies):
+            lacking = ((name, each) for name, each in former.entries.items() if name not in copies.entries)
+            # Without a server, the next delivery names the record. Adopted records have lost their sender's ids.
+            new = {
+                name: replace(each, digest="", server="", record=record, is_withdrawn=False)
+                for name, each in lacking
+                if (record := self._record_in(patient, each.record))
+            }
+            if new or not copies.patients:
+                copies.entries |= new
+                copies.patients = former.patients | copies.patients
+                copies.merged = [*copies.merged, *(each for each in former.merged if each not in copies.merged)]
+                separated = {number: each for number, each in former.separated.items() if number not in copies.numbers}
+                copies.separated = separated | copies.separated
+
+    def _lists(self, patient: bytes, own: Copies) -> Iterator[Copies]:
+        moves = (each for number in self._numbers.numbers_of(patient) for each in self._numbers.moves(number))
+        for did in dict.fromkeys((patient, *(each.source for each in moves))):
+            if did != patient and (left := read_row(self._data_keys.rows(COPIES), did, Copies)):
+                yield left
+            for adopted in _adopted(self._data_keys, did):
+                # Another EHR has other resources under the same ids.
+                servers = {each.server for each in adopted.entries.values()} - {""}
+                if {*adopted.numbers} & {*own.numbers} and (not servers or self._server in servers):
+                    yield adopted
+
+    def _record_in(self, patient: bytes, record_id: str) -> str:
+        """Follow a record's moves into a file. Return its id there; empty if it has not arrived."""
+        state, record, seen = self._context.state, IdKind.RECORD.parse(record_id) if record_id else b"", set[bytes]()
+        while record and record not in seen and (entry := RECORDS.get(state, record)):
+            if entry.patient == patient:
+                return IdKind.RECORD.id(record)
+            seen.add(record)
+            move = self._numbers.record_move(record)
+            record = load_versions(state, move.result)[0] if move and move.result else b""
+        return ""
