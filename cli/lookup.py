@@ -5,19 +5,24 @@ import shlex
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Literal
-from urllib.parse import quote
 
 import msgspec
 
 from caretrace.answers.consent import Provision
+from caretrace.answers.members import Evidence, Member
+from caretrace.answers.people import Person, Recovery
+from caretrace.answers.trail import ActorNames, TrailLine
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, part_of
+from caretrace.client.http import Json, as_answer
 from caretrace.client.lookup import ask, find_id, find_transaction
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key, Wallet
 from caretrace.keys.did import encode_did, is_did
 from caretrace.operations.consent import CONSENT, CONSENTS, OneConsent
+from caretrace.operations.ledger import TRANSACTION, OneTransaction
+from caretrace.operations.members import MEMBER, PIECE_OF_EVIDENCE, OneEvidence, OneMember
 from caretrace.operations.operation import OfPatient
+from caretrace.operations.people import PERSON, PersonQuestion
 from caretrace.protocol.codes import ROLES
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer
@@ -29,31 +34,41 @@ from cli.layout import table
 _ANY_HEX = re.compile(r"[0-9A-Fa-f]+")
 
 
-def find_evidence(session: Session, which: str) -> Json:
+def find_evidence(session: Session, which: str) -> tuple[Evidence, Json]:
     """Return the evidence with this id, or from this transaction; a unique prefix is enough.
 
     Raises:
         CareTraceError: there is none.
     """
     name = _proved_by(session, which) if _ANY_HEX.fullmatch(which) else find_id(session, IdKind.EVIDENCE, which)
-    return session.node.get(f"/v1/evidence/{name}", Json)
+    return ask(session, PIECE_OF_EVIDENCE, OneEvidence(name))
 
 
 def _proved_by(session: Session, text: str) -> str:
     transaction = find_transaction(session, text)
-    events = part_of(session.node.get(f"/v1/transactions/{transaction}", Json), "events", list[Json])
-    for event in events:
-        if event.get("kind") == "network.equivocation":
-            return part_of(event, "evidence", str)
+    for event in ask(session, TRANSACTION, OneTransaction(transaction))[0].events:
+        if event.kind == "network.equivocation" and event.evidence:
+            return event.evidence
     detail = f"transaction {transaction[:16]} contains no evidence against a member"
     raise CareTraceError("evidence.not_found", detail, hint="list the evidence: caretrace evidence list")
 
 
-# --- From DIDs to names -----------------------------------------------------------------------------------------------
+# --- People and members -----------------------------------------------------------------------------------------------
 
 
-class _DisplayName(msgspec.Struct):
-    name: str | None = None
+def person_of(session: Session, did: str, *, only_keys: bool = False) -> Person:
+    """Return what the node shows of a patient or a practitioner."""
+    return ask(session, PERSON, PersonQuestion(did, only_keys))[0]
+
+
+def member_named(session: Session, name: str) -> Member:
+    """Return a current or removed member."""
+    return ask(session, MEMBER, OneMember(name))[0]
+
+
+def current_members(session: Session) -> list[Member]:
+    """Return the members, by name."""
+    return as_answer(session.members(), list[Member])
 
 
 def with_names(session: Session, people: Iterable[str]) -> Wallet:
@@ -70,7 +85,7 @@ def with_names(session: Session, people: Iterable[str]) -> Wallet:
             continue
         try:
             with session.view.lifted():  # The command may see the lines or consents that name these people.
-                name = session.node.get(f"/v1/people/{quote(did)}", _DisplayName).name
+                name = person_of(session, did).name
         except CareTraceError as error:
             if error.exit_code not in (Exit.REFUSED, Exit.NOT_FOUND):
                 raise
@@ -99,21 +114,30 @@ def actor(wallet: Wallet, did: object, name: object, role: object) -> str:
     return f"{name}, {ROLES.get(str(role), role)}" if role else str(name)
 
 
-def actor_of(wallet: Wallet, line: Json) -> str:
+class _Actor(ActorNames):
+    """What the lines of all lists have in common."""
+
+    actor: str | None = None
+    member: str | None = None
+
+
+def actor_of(wallet: Wallet, line: TrailLine | Json) -> str:
     """Return who acted in a line. If the hospital keeps the person's key, say that the person has logged in there."""
-    who = actor(wallet, line.get("actor"), line.get("actor_name"), line.get("actor_role"))
-    return f"{who}, logged in at the hospital" if line.get("logged_in") else who
+    acting = line if isinstance(line, TrailLine) else as_answer(line, _Actor)
+    who = actor(wallet, acting.actor, acting.actor_name, acting.actor_role)
+    return f"{who}, logged in at the hospital" if acting.logged_in else who
 
 
 def whom_to_ask(lines: Iterable[Json]) -> str:
     """Return the contacts of the hospitals in a trail, to show below it."""
-    contacts = {f"{line.get('hospital') or line['member']}: {line['ask']}": None for line in lines if line.get("ask")}
+    acting = as_answer(list(lines), list[_Actor])
+    contacts = {f"{each.hospital or each.member}: {each.ask}": None for each in acting if each.ask}
     return "\n\nWhom to ask:\n" + "\n".join(contacts) if contacts else ""
 
 
 # --- Who may still act ------------------------------------------------------------------------------------------------
-# A patient ends a consent, an exclusion or a delegation, or replaces a key. The commands in ``consent``, ``people`` and
-# ``key`` then list what others may still do, and the command that ends each of these rights.
+# A patient ends a consent, an exclusion or a delegation, or replaces a key. The commands in ``consent``, ``patient``
+# and ``key`` then list what others may still do, and the command that ends each of these rights.
 
 
 _Kind = Literal["consent", "exclusion"]
@@ -127,12 +151,6 @@ HOSPITAL_ENDS_SINCE = 5
 """From this protocol version on, a hospital can end the rules of a former guardian."""
 
 
-class _Person(msgspec.Struct):
-    kind: str
-    delegates: list[Json] = []
-    recovery: Json | None = None
-
-
 def still_acting(session: Session, key: Key, did: bytes) -> Json | None:
     """Return who may act for the owner of a DID, after any change of keys; None if the owner is not a patient.
 
@@ -142,15 +160,16 @@ def still_acting(session: Session, key: Key, did: bytes) -> Json | None:
         CareTraceError: the node is not reachable, or its answer is invalid.
     """
     patient = encode_did(did)
-    person = session.node.get(f"/v1/people/{quote(patient)}", _Person)
+    person = person_of(session, patient)
     if person.kind != "patient":
         return None
     signer = f"--as {shlex.quote(key.name)}"
     return {
         "delegates": [
-            each | _ending(session, _end_delegation(session, key, each), signer) for each in person.delegates
+            msgspec.to_builtins(each) | _ending(session, _end_delegation(session, key, each.delegate), signer)
+            for each in person.delegates or ()
         ],
-        "recovery": _recovery(session, person.recovery, signer),
+        "recovery": _recovery(session, person.recovery or None, signer),
         "consents": _granted_by_delegates(session, patient, signer),
     }
 
@@ -238,18 +257,17 @@ def _rows_of_consents(session: Session, consents: list[Json], kind: _Kind = "con
     ]
 
 
-def _end_delegation(session: Session, key: Key, delegation: Json) -> str:
-    did = part_of(delegation, "delegate", str)
+def _end_delegation(session: Session, key: Key, did: str) -> str:
     delegate = session.wallet.names_by_did.get(did, did)
     return f"patient end-delegation --patient {shlex.quote(key.name)} --to {shlex.quote(delegate)}"
 
 
-def _recovery(session: Session, chosen: Json | None, signer: str) -> Json | None:
+def _recovery(session: Session, chosen: Recovery | None, signer: str) -> Json | None:
     if chosen is None:
         return None
     # While a recovery is pending, the people cannot be changed.
-    ending = "patient recover object" if chosen["under_way"] else "patient recover set --party WHO --party WHO"
-    return chosen | _ending(session, ending, signer)
+    ending = "patient recover object" if chosen.under_way else "patient recover set --party WHO --party WHO"
+    return dict(msgspec.to_builtins(chosen)) | _ending(session, ending, signer)
 
 
 def _ending(session: Session, command: str, signer: str) -> Json:

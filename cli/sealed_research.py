@@ -12,13 +12,17 @@ from urllib.parse import quote
 import click
 import msgspec
 
+from caretrace.answers.consent import ReadCheck
+from caretrace.answers.study import ChoiceSecrets, StudyTicket
 from caretrace.client.errors import CareTraceError, Exit, hint_for
-from caretrace.client.http import Hex, Json, part_of
-from caretrace.client.lookup import fetch_state_receipt, find_id, said_long_ago
+from caretrace.client.http import Json, as_answer, from_hex, part_of
+from caretrace.client.lookup import ask, fetch_state_receipt, find_id, said_long_ago
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, parse_did
+from caretrace.operations.people import OfPerson
+from caretrace.operations.study import RESEARCH, TICKET, OneParticipant
 from caretrace.protocol.codec import Bytes32, DecodeError
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import SEALED_SINCE, ResearchRule, SealedChoice, Ticket
@@ -59,34 +63,6 @@ class _OpenStudy(_EntryStart):
 class _Proven(NamedTuple):
     hospital_key: bytes
     open_studies: set[bytes]
-
-
-class _Secret(msgspec.Struct):
-    commitment: Hex
-    sealed: Hex
-
-
-class _Secrets(msgspec.Struct):
-    secrets: list[_Secret]
-
-
-class _SealedDecision(msgspec.Struct):
-    patient: str
-    member: str
-    is_decided: bool
-    if_participant: Json
-
-
-class _AccessCheck(msgspec.Struct):
-    decision: str
-    sealed: _SealedDecision | None = None
-
-
-class Standing(msgspec.Struct):
-    """Whether the ledger names a patient as a participant, and their hospital's sealed answer if a ticket is needed."""
-
-    is_named: bool
-    sealed: Hex | None
 
 
 def is_sealing(session: Session) -> bool:
@@ -135,16 +111,16 @@ def fetch_with_study(session: Session, patient: bytes, text: str) -> tuple["Rese
 
 def research_of(session: Session, patient: bytes) -> Json:
     """Return a patient's rule and studies. The wallet opens a sealed rule if it can, and so checks the hospital."""
-    fields = session.node.get(f"/v1/research/{quote(encode_did(patient))}", Json)
-    if not fields.get("sealed") or (file := _fetch_file(session, patient)).rule is None:
+    found, fields = ask(session, RESEARCH, OfPerson(encode_did(patient)))
+    if not found.sealed or (file := _fetch_file(session, patient)).rule is None:
         return fields
-    is_opened = part_of(part_of(fields, "sealed", Json), "opened", bool)
+    is_opened = found.sealed.opened
     view = view_of(session, file, may_ask=not is_opened or sys.stdin.isatty())
     shown = fields
     if view.is_opened or not is_opened:
-        results = {each.get("study"): each.get("results") for each in part_of(fields, "studies", list[Json])}
-        shown = msgspec.to_builtins(view.show())
-        shown |= {"studies": [each | {"results": results.get(each["study"])} for each in shown["studies"]]}
+        results, own = {each.study: each.results for each in found.studies}, view.show()
+        own.studies = [msgspec.structs.replace(each, results=results.get(each.study)) for each in own.studies]
+        shown = msgspec.to_builtins(own)
     return shown | {"sealed": part_of(shown, "sealed", Json) | {"checked": view.is_opened}}
 
 
@@ -169,12 +145,12 @@ def _open_choices(session: Session, key: Key, file: "ResearchFile") -> "Choices 
         return choices
     path = f"/v1/research/{quote(encode_did(file.patient))}/secrets/{quote(encode_did(key.did))}"
     try:
-        found = session.node.get(path, _Secrets).secrets
+        found = session.node.get(path, ChoiceSecrets).secrets
     except CareTraceError as error:
         if error.code != "research.unreachable":
             raise
         return choices
-    secrets = {bytes.fromhex(each.commitment): bytes.fromhex(each.sealed) for each in found}
+    secrets = {from_hex(each.commitment): from_hex(each.sealed) for each in found}
     return file.with_secrets(secrets).open(keys, chain_id)
 
 
@@ -259,19 +235,19 @@ def _prove(session: Session, key: Key) -> _Proven:
     return _Proven(hospital.encryption_key, studies)
 
 
-def fetch_standing(session: Session, study: str, patient: str) -> Standing:
+def fetch_standing(session: Session, study: str, patient: str) -> StudyTicket:
     """Ask whether a patient takes part in a study, as its researcher."""
-    return session.node.get(f"/v1/studies/{quote(study)}/tickets/{quote(patient)}", Standing)
+    return ask(session, TICKET, OneParticipant(study, patient))[0]
 
 
-def ticket_in(session: Session, key: Key, standing: Standing, study: str, patient: str) -> Ticket | None:
+def ticket_in(session: Session, key: Key, standing: StudyTicket, study: str, patient: str) -> Ticket | None:
     """Open a hospital's answer with the researcher's key; None if there is no ticket."""
     from node.research.sealed_research import open_ticket
 
     if standing.sealed is None:
         return None
     with opening():
-        sealed = bytes.fromhex(standing.sealed)
+        sealed = from_hex(standing.sealed)
         return open_ticket(session.open(key)["sealing"], sealed, IdKind.STUDY.parse(study), parse_did(patient))
 
 
@@ -283,8 +259,8 @@ def ticket_to_read(session: Session, key: Key, record: str, study: str) -> Ticke
     if not is_sealing(session):
         return None
     question = {"requester": encode_did(key.did), "record": record, "study": study}
-    checked = session.node.post("/v1/consents/check", question, _AccessCheck)
-    if checked.sealed is None:
+    checked = session.node.post("/v1/consents/check", question, ReadCheck)
+    if not checked.sealed:
         return None
     try:
         standing = fetch_standing(session, study, checked.sealed.patient)
@@ -298,15 +274,16 @@ def ticket_to_read(session: Session, key: Key, record: str, study: str) -> Ticke
 
 def decide_check(session: Session, answer: Json, question: dict[str, str]) -> tuple[Json, str]:
     """Complete a node's answer to ``consent check`` with the wallet's keys. Return it with a note for the user."""
-    sealed = msgspec.convert(answer.get("sealed"), _SealedDecision | None)
+    checked = as_answer(answer, ReadCheck)
+    sealed = checked.sealed
     fields = {name: value for name, value in answer.items() if name != "sealed"}
-    if sealed is None or sealed.is_decided:
+    if not sealed or sealed.is_decided:
         return fields, ""
     takes_part = _takes_part(session, sealed.patient, question)
-    if takes_part is None and fields.get("decision") != "permit":
+    if takes_part is None and checked.decision != "permit":
         note = f"This is refused unless the patient's sealed rule permits the study. The node of {sealed.member} knows."
         return fields | {"decided_by": sealed.member}, note
-    return (sealed.if_participant | {"height": fields.get("height")} if takes_part else fields), ""
+    return (msgspec.to_builtins(sealed.if_participant) | {"height": fields.get("height")} if takes_part else fields), ""
 
 
 def _takes_part(session: Session, patient: str, question: dict[str, str]) -> bool | None:

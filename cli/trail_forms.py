@@ -11,9 +11,11 @@ from dataclasses import replace
 from typing import Any
 
 import click
+import msgspec
 
+from caretrace.answers.trail import TrailLine
 from caretrace.client.errors import usage_error
-from caretrace.client.http import Json, part_of
+from caretrace.client.http import Json, as_answer, part_of
 from caretrace.client.session import Session
 from caretrace.client.trail_lines import NEWER
 from caretrace.client.wallet import Wallet
@@ -26,6 +28,24 @@ from cli.options import with_options
 from cli.summary import Summary
 from cli.times import SINCE, UP_TO
 from node.fhir.trail import bundle
+
+
+class ShownLine(TrailLine, kw_only=True):
+    """A line with what a command adds: an audit's ``finding``, and the parts that are ``newer`` than this program."""
+
+    finding: str | None = None
+    newer: tuple[str, ...] = ()
+
+
+_UNSTATED = dict.fromkeys(("patient", "record", "category", "custodian", "purpose", "consent")) | {
+    "member": "",
+    "code": "",
+}
+
+
+def line_in(fields: Json) -> ShownLine:
+    """Read a line. One that a command has derived from a proof or from an emergency lacks some fields."""
+    return as_answer(_UNSTATED | {name: value for name, value in fields.items() if value is not None}, ShownLine)
 
 
 def period(function: Callable[..., Any]) -> Callable[..., Any]:
@@ -54,22 +74,22 @@ _OTHER_MEMBER = {
 # A spreadsheet would run a cell that begins like this as a formula.
 _FORMULA = ("=", "+", "-", "@", "\n", "\uff1d", "\uff0b", "\uff0d", "\uff20")
 _NUMBER = re.compile(r"[0-9][0-9.,:/eE+-]*")
-_COLUMNS: dict[str, Callable[[Session, Json], object]] = {
-    "WHAT": lambda _, line: line.get("finding"),
-    "TIME": lambda session, line: time_cell(line.get("time"), hospital_zone(session)),
+_COLUMNS: dict[str, Callable[[Session, ShownLine], object]] = {
+    "WHAT": lambda _, line: line.finding,
+    "TIME": lambda session, line: time_cell(line.time, hospital_zone(session)),
     "ACTOR": lambda session, line: actor_of(session.wallet, line),
-    "MEMBER": lambda _, line: line.get("hospital") or line.get("member"),
-    "ACTION": lambda _, line: line.get("action"),
-    "PATIENT": lambda session, line: line.get("patient") and session.wallet.shown(str(line["patient"])),
-    "RECORD": lambda _, line: short(line.get("record")),
-    "CATEGORY": lambda _, line: line.get("category"),
-    "PURPOSE": lambda _, line: line.get("purpose"),
-    "ABOUT": lambda _, line: short(line.get("case") or line.get("record")),
-    "CONSENT": lambda _, line: short(line.get("consent")),
+    "MEMBER": lambda _, line: line.hospital or line.member,
+    "ACTION": lambda _, line: line.action,
+    "PATIENT": lambda session, line: line.patient and session.wallet.shown(line.patient),
+    "RECORD": lambda _, line: short(line.record),
+    "CATEGORY": lambda _, line: line.category,
+    "PURPOSE": lambda _, line: line.purpose,
+    "ABOUT": lambda _, line: short(line.case or line.record),
+    "CONSENT": lambda _, line: short(line.consent),
     "OUTCOME": lambda session, line: (
         _delegation(session.wallet, line) or _agreement(session.wallet, line) or outcome(line)
     ),
-    "TX": lambda _, line: short(line.get("transaction")),
+    "TX": lambda _, line: short(line.transaction),
 }
 _BRIEF = {
     "WHAT": "[{}]",
@@ -107,7 +127,7 @@ def trail_answer(
         return Answer(fields, data=as_spreadsheet(with_local_times(lines, zone), FIELDS))
     if form == "fhir":
         return Answer(fields, json.dumps(bundle(lines, session.genesis, session.members())))
-    rows = [[_COLUMNS[column](session, line) for column in columns] for line in lines]
+    rows = [[_COLUMNS[column](session, line) for column in columns] for line in map(line_in, lines)]
     titles = [f"TIME ({zone_title(zone)})" if each == "TIME" else each for each in columns]
 
     def summary() -> Summary:
@@ -187,43 +207,43 @@ def _cell_of_spreadsheet(value: Any) -> object:
     return f"'{text}" if _NUMBER.fullmatch(text) else text
 
 
-def _delegation(wallet: Wallet, line: Json) -> str:
+def _delegation(wallet: Wallet, line: ShownLine) -> str:
     """Describe the delegation in a line, and who attested it; empty for other lines."""
-    if not line.get("scopes"):
+    if not line.scopes:
         return ""
-    said = f"{wallet.shown(str(line['delegate']))} may {', '.join(line['scopes'])} until {str(line['until'])[:10]}"
-    return f"{said}, attested by {' and '.join(dict.fromkeys(line['attested_by']))}" if line["attested_by"] else said
+    said = f"{wallet.shown(str(line.delegate))} may {', '.join(line.scopes)} until {str(line.until)[:10]}"
+    return f"{said}, attested by {' and '.join(dict.fromkeys(line.attested_by))}" if line.attested_by else said
 
 
-def _agreement(wallet: Wallet, line: Json) -> str:
+def _agreement(wallet: Wallet, line: ShownLine) -> str:
     """Describe whose emergency a clinician agreed to, or who agreed to this emergency; empty for other lines."""
-    if line.get("action") == "vouch" and line.get("outcome") == "ok":
-        return f"agreed to an emergency of {wallet.shown(str(line.get('practitioner')))}"
-    return f"{wallet.shown(line['second'])} agreed; {outcome(line)}" if line.get("second") else ""
+    if line.action == "vouch" and line.outcome == "ok":
+        return f"agreed to an emergency of {wallet.shown(str(line.practitioner))}"
+    return f"{wallet.shown(line.second)} agreed; {outcome(line)}" if line.second else ""
 
 
-def outcome(line: Json) -> str:
+def outcome(line: ShownLine) -> str:
     """Return the result of a line's action, in words."""
-    if line.get("newer") and line.get("outcome") == "ok":
+    if line.newer and line.outcome == "ok":
         return NEWER
-    if line.get("outcome") != "ok":
-        often = f" ({line['refused_so_far']} so far; not all are shown)" if "refused_so_far" in line else ""
-        return f"refused: {line.get('code')}{often}"
-    if line.get("repeats"):
-        return f"added again after the erasure of {short(line['repeats'])}"
-    if line.get("action") == "read":
-        ground = GROUNDS.get(str(line.get("ground")), "")
-        return f"read{ground}" if line.get("served") else f"permitted{ground}, not served"
-    if line.get("action") == "declare-treatment":
-        return f"may read from {str(line.get('start'))[:10]} to {str(line.get('until'))[:10]}"
-    if line.get("review_by") and not line.get("reviewed"):
-        return f"review by {str(line['review_by'])[:16].replace('T', ' ')} UTC"
-    if line.get("other_member") and line.get("action") in _OTHER_MEMBER:
-        return f"{_OTHER_MEMBER[line['action']]} {line['other_member']}"
-    if name_export(line).get("action") == EXPORT_ACTION:
+    if line.outcome != "ok":
+        often = f" ({line.refused_so_far} so far; not all are shown)" if line.refused_so_far else ""
+        return f"refused: {line.code}{often}"
+    if line.repeats:
+        return f"added again after the erasure of {short(line.repeats)}"
+    if line.action == "read":
+        ground = GROUNDS.get(str(line.ground), "")
+        return f"read{ground}" if line.served else f"permitted{ground}, not served"
+    if line.action == "declare-treatment":
+        return f"may read from {str(line.start)[:10]} to {str(line.until)[:10]}"
+    if line.review_by and not line.reviewed:
+        return f"review by {str(line.review_by)[:16].replace('T', ' ')} UTC"
+    if line.other_member and line.action in _OTHER_MEMBER:
+        return f"{_OTHER_MEMBER[line.action]} {line.other_member}"
+    if name_export(msgspec.to_builtins(line)).get("action") == EXPORT_ACTION:
         return "export without name or numbers"
-    if line.get("without_key"):
-        return "by the hospital, without a key" if line["action"] == "register-patient" else "claimed at the desk"
-    if line.get("labels_removed"):
+    if line.without_key:
+        return "by the hospital, without a key" if line.action == "register-patient" else "claimed at the desk"
+    if line.labels_removed:
         return "ok, with fewer labels"
-    return str(line.get("verdict") or line.get("equivocator") or line.get("detail") or "ok")
+    return str(line.verdict or line.equivocator or line.detail or "ok")

@@ -29,6 +29,6 @@ def tamper_with(cluster: Cluster, place: NodePlace) -> "tuple[Tampering, LedgerD
         found = verify_folder(data, genesis).first_bad
     finally:
         shutil.rmtree(data / "ledger")
-    if found is None:
+    if not found:
         raise ClusterError(f"the verification did not find what was changed in block {tampered.height}")
-    return tampered, LedgerDamage(height=found.height, area=found.area, why=found.why)
+    return tampered, found

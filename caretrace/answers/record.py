@@ -290,7 +290,7 @@ class MisfiledPage(Struct, kw_only=True):
     checked: int
     records: list[MisfiledRecord]
     unreadable: list[UnreadableRecord]
-    patients: list[Did]
+    patients: list[Did] = []
     next: Id | None
 
 

@@ -2,6 +2,8 @@
 
 import re
 import time
+from collections.abc import Iterator
+from typing import Any
 from unicodedata import normalize
 from urllib.parse import quote
 
@@ -133,13 +135,26 @@ def ask(session: Session, operation: Operation[Q, A], question: Q) -> tuple[A, J
     if method == "POST":
         fields = session.node.post(template, question, Json)
     else:
-        query = msgspec.to_builtins(question)
-        path = _PARAMETER.sub(lambda name: quote(str(query.pop(name[1])), safe=""), template)
+        path, query = _path_and_query(template, question)
         if operation.pages:
             fields = fetch_all(session, path, *operation.pages, **query)
         else:
             fields = session.node.get(path, Json, **query)
     return as_answer({"next": None} | fields, operation.answer), fields
+
+
+def entries_of(session: Session, operation: Operation[Q, Any], question: Q, entry: type[A]) -> Iterator[tuple[A, Json]]:
+    """Yield each entry of a list with its fields. Unlike ``ask``, it fetches a page only when that is needed."""
+    assert operation.pages, "the operation answers with a list"
+    path, query = _path_and_query(operation.name.removeprefix("GET "), question)
+    for fields in session.node.entries(path, *operation.pages, **query):
+        yield as_answer(fields, entry), fields
+
+
+def _path_and_query(template: str, question: msgspec.Struct) -> tuple[str, Json]:
+    given = msgspec.to_builtins(question)
+    path = _PARAMETER.sub(lambda name: quote(str(given.pop(name[1])), safe=""), template)
+    return path, {name: str(value).lower() if isinstance(value, bool) else value for name, value in given.items()}
 
 
 def fetch_all(session: Session, path: str, name: str, cursor: str = "before", **query: object) -> Json:

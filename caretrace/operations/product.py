@@ -39,6 +39,12 @@ class ImplantsQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
     recalled: bool = False
 
 
+class ScannedText(Struct, frozen=True):
+    """What a scanner has typed."""
+
+    text: str
+
+
 TRACE = Operation("GET /v1/products/trace", OnePack, answers.PackHistory)
 STOCK = Operation("GET /v1/products/stock", NoQuestion, answers.StockList)
 SHIPMENTS = Operation("GET /v1/products/shipments", NoQuestion, answers.Shipments)
@@ -47,3 +53,5 @@ QUARANTINES = Operation("GET /v1/products/quarantines", QuarantinesQuestion, ans
 QUARANTINE = Operation("GET /v1/products/quarantines/{quarantine}", OneQuarantine, answers.QuarantinedPacks)
 RIGHTS = Operation("GET /v1/products/rights", NoQuestion, answers.ProductRights)
 IMPLANTS = Operation("GET /v1/products/implants", ImplantsQuestion, answers.ImplantList)
+BARCODE = Operation("GET /v1/products/barcode", ScannedText, answers.Barcode)
+CATALOG = Operation("GET /v1/products/catalog", NoQuestion, answers.Catalog)

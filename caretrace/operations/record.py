@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from caretrace.answers import record as answers
-from caretrace.operations.operation import Operation, Pages
+from caretrace.operations.operation import NoQuestion, OfPatient, Operation, Pages
 
 
 class OneRecord(Struct, frozen=True):
@@ -22,3 +22,7 @@ class CorrectionsQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True)
 RECORD = Operation("GET /v1/records/{record}", OneRecord, answers.Record)
 CORRECTIONS = Operation("GET /v1/corrections", CorrectionsQuestion, answers.CorrectionPage, Pages("corrections"))
 CORRECTION = Operation("GET /v1/records/{record}/correction", OneRecord, answers.Correction)
+ERASURES = Operation("GET /v1/erasures", NoQuestion, answers.ErasurePage, Pages("erasures", "from"))
+ERASURE = Operation("GET /v1/records/{record}/erasure", OneRecord, answers.Erasure)
+MIXED_UP_RECORDS = Operation("GET /v1/mixed-up-records", OfPatient, answers.MixedUpRecords)
+REFUSED_REGISTRATIONS = Operation("GET /v1/vault/refused", NoQuestion, answers.RefusedRegistrations)

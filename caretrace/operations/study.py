@@ -4,6 +4,7 @@ from msgspec import Struct
 
 from caretrace.answers import study as answers
 from caretrace.operations.operation import NoQuestion, Operation, Pages
+from caretrace.operations.people import OfPerson
 
 
 class OneStudy(Struct, frozen=True):
@@ -12,6 +13,18 @@ class OneStudy(Struct, frozen=True):
     study: str
 
 
+class OneParticipant(Struct, frozen=True):
+    """The whole id of a study, and a patient's DID."""
+
+    study: str
+    did: str
+
+
 STUDIES = Operation("GET /v1/studies", NoQuestion, answers.StudyPage, Pages("studies"))
 STUDY = Operation("GET /v1/studies/{study}", OneStudy, answers.Study)
 ETHICS_BOARDS = Operation("GET /v1/ethics-boards", NoQuestion, answers.EthicsBoards)
+PARTICIPATION = Operation("GET /v1/studies/{study}/participants/{did}", OneParticipant, answers.Participation)
+RESEARCH = Operation("GET /v1/research/{did}", OfPerson, answers.PatientResearch)
+TICKET = Operation("GET /v1/studies/{study}/tickets/{did}", OneParticipant, answers.StudyTicket)
+COHORT = Operation("GET /v1/studies/{study}/cohort", OneStudy, answers.SealedCohort)
+RESULTS = Operation("GET /v1/studies/{study}/results", OneStudy, answers.StudyResultPage, Pages("results"))

@@ -1,6 +1,26 @@
 """What a client asks a node about treatments."""
 
-from caretrace.answers.treatment import Treatments
+from msgspec import Struct
+
+from caretrace.answers.treatment import TreatmentDeclaration, TreatmentEnd, Treatments
 from caretrace.operations.operation import OfPatient, Operation
+from caretrace.protocol.treatment import Reason
+
+
+class TreatmentToEnd(Struct, forbid_unknown_fields=True):
+    """The patient whose treatment ends."""
+
+    patient: str
+
+
+class TreatmentToDeclare(TreatmentToEnd, forbid_unknown_fields=True):
+    """A treatment. Its ``start`` and ``end`` are times with a zone, or days in UTC."""
+
+    reason: Reason
+    end: str
+    start: str | None = None
+
 
 TREATMENTS = Operation("GET /v1/treatments", OfPatient, Treatments)
+DECLARE_TREATMENT = Operation("POST /v1/treatments", TreatmentToDeclare, TreatmentDeclaration)
+END_TREATMENT = Operation("POST /v1/treatments/end", TreatmentToEnd, TreatmentEnd)

@@ -7,9 +7,10 @@ from caretrace.client.session import Session
 from caretrace.operations.members import EVIDENCE
 from caretrace.operations.operation import NoQuestion
 from cli.command import Answer, Noun
-from cli.layout import facts, table
+from cli.layout import facts, short, table
 from cli.lookup import find_evidence
 from cli.options import any_case, reading
+from cli.summary import Mark, Summary, when
 
 
 @click.group(cls=Noun)
@@ -34,5 +35,12 @@ def show_evidence(session: Session, which: str) -> Answer:
 
     EVIDENCE is its id, or that of its transaction. To prove it to others, use caretrace receipt get.
     """
-    fields = find_evidence(session, which)
-    return Answer(fields, facts(fields.items()))
+    found, fields = find_evidence(session, which)
+    sentence = f"The node of {found.member} signed contradicting votes for block {found.height:,}."
+    details = [
+        short(found.evidence),
+        f"reported by {found.reporter}",
+        when(found.time),
+        f"tx {short(found.transaction)}",
+    ]
+    return Answer(fields, facts(fields.items())).summarised(lambda: Summary(sentence, details, mark=Mark.BAD))

@@ -4,13 +4,11 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 import click
-import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Hex, Json
+from caretrace.client.http import Json
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key, Wallet, next_file, organisation_key
 from caretrace.client.writing import commit
@@ -22,7 +20,7 @@ from caretrace.protocol.people import (
 )
 from cli.command import Answer, Noun
 from cli.layout import facts, table
-from cli.lookup import show_acting, still_acting
+from cli.lookup import person_of, show_acting, still_acting
 from cli.options import FILE, keeping, new_passphrase, signing
 from cli.passphrases import Passphrases
 
@@ -165,13 +163,6 @@ def _key_answer(key: Key) -> Answer:
 # new keys are on disk before the ledger learns of them, and replace the old ones only after it has named them.
 
 
-class KeyHolder(msgspec.Struct):
-    """A person, and their key on the ledger."""
-
-    signing_key: Hex
-    recovery: Json | None = None
-
-
 @key.command(
     "rotate",
     example="caretrace key rotate pia --node north\n"
@@ -251,7 +242,7 @@ def _have_named(
 def _is_in_force(session: Session, did: bytes, signing_key: bytes) -> bool:
     """Return whether the ledger has this key as a person's current one."""
     session.require_same_network()
-    return session.node.get(f"/v1/people/{quote(encode_did(did))}", KeyHolder).signing_key == signing_key.hex()
+    return person_of(session, encode_did(did)).signing_key == signing_key.hex()
 
 
 def _take_place(key: Key, fresh: KeyFile) -> None:

@@ -7,34 +7,25 @@ from pathlib import Path
 
 import click
 import msgspec
+from msgspec import UNSET
 
+from caretrace.answers.events import BlockEvents
+from caretrace.answers.ledger import LedgerDamage, LedgerReport
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.events import blocks_until_stop
-from caretrace.client.http import Json, part_of, report_of
-from caretrace.client.lookup import find_transaction
+from caretrace.client.http import Json, as_answer, report_of
+from caretrace.client.lookup import ask, find_transaction
 from caretrace.client.session import Session
 from caretrace.keys.private_file import write_private
+from caretrace.operations.ledger import BLOCK, TRANSACTION, OneBlock, OneTransaction
+from caretrace.operations.node import STATUS
+from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
 from cli.command import Answer, Noun, read_input, show
-from cli.layout import facts, printable, table
+from cli.layout import facts, printable, short, table
 from cli.options import FILE, INPUT, INPUT_FOLDER, reading
 from cli.progress import Progress
-
-
-class _Finding(msgspec.Struct):
-    height: int | None
-    area: str
-    why: str
-
-
-class Report(msgspec.Struct, omit_defaults=True, rename={"from_height": "from", "to_height": "to"}):
-    """The result of a verification, with its field names in JSON."""
-
-    ok: bool
-    from_height: int
-    to_height: int
-    blocks: int
-    first_bad: _Finding | None = None  # Only if something is wrong.
+from cli.summary import Mark, Summary, when
 
 
 @click.group(cls=Noun)
@@ -46,16 +37,16 @@ def ledger() -> None:
 @reading
 def status(session: Session) -> Answer:
     """Show a node's newest block."""
-    node = session.node.get("/v1/status", Json)
-    head = session.node.get("/v1/blocks/head", Json)
+    node, _ = ask(session, STATUS, NoQuestion())
+    head, _ = ask(session, BLOCK, OneBlock("head"))
     fields = {
-        "network": node.get("network"),
-        "chain_id": node.get("chain_id"),
-        "height": head.get("height"),
-        "block_hash": head.get("hash"),
-        "state_root": head.get("state_root"),
-        "history_root": head.get("history_root"),
-        "time": head.get("time"),
+        "network": node.network,
+        "chain_id": node.chain_id,
+        "height": head.height,
+        "block_hash": head.hash,
+        "state_root": head.state_root or None,
+        "history_root": head.history_root,
+        "time": head.time,
     }
     return Answer(fields, facts(fields.items()))
 
@@ -68,9 +59,9 @@ def block(session: Session, height: str) -> Answer:
     if height != "head" and not (height.isascii() and height.isdigit() and len(height) < 20):
         raise usage_error(f"{height!r} is not a block height; use a number or head")
     with _hint("history.incomplete", "later, if it is still being fetched; else ask another member's node: --node"):
-        fields = session.node.get(f"/v1/blocks/{height}", Json)
+        found, fields = ask(session, BLOCK, OneBlock(height))
     pairs = {name: value for name, value in fields.items() if name != "transactions"}
-    rows = [[each.get("transaction"), each.get("status")] for each in part_of(fields, "transactions", list[Json])]
+    rows = [[each.transaction, each.status] for each in found.transactions or ()]
     return Answer(fields, f"{facts(pairs.items())}\n\n{table(['TRANSACTION', 'STATUS'], rows, 'no transactions')}")
 
 
@@ -79,8 +70,26 @@ def block(session: Session, height: str) -> Answer:
 @reading
 def tx(session: Session, transaction: str) -> Answer:
     """Show a transaction's block and outcome."""
-    fields = session.node.get(f"/v1/transactions/{find_transaction(session, transaction)}", Json)
-    return Answer(fields, facts(fields.items()))
+    found, fields = ask(session, TRANSACTION, OneTransaction(find_transaction(session, transaction)))
+    is_done = found.status == "ok"
+    sentence = (
+        f"{found.method} was carried out."
+        if is_done
+        else f"{found.method} was refused: {found.message or found.status}"
+    )
+    details = [
+        f"tx {short(found.transaction)}",
+        f"block {found.height:,}",
+        when(found.time),
+        "" if is_done else found.status,
+        "some events are hidden from you" if found.withheld else "",
+    ]
+
+    def summary() -> Summary:
+        events = (facts(session.wallet.named(msgspec.to_builtins(each)).items()) for each in found.events)
+        return Summary(sentence, details, "\n\n".join(events), Mark.GOOD if is_done else Mark.BAD)
+
+    return Answer(fields, facts(fields.items())).summarised(summary)
 
 
 @ledger.command(
@@ -152,12 +161,12 @@ def _hint(code: str, hint: str) -> Iterator[None]:
         raise
 
 
-def _verify_node(session: Session) -> Report:
+def _verify_node(session: Session) -> LedgerReport:
     report = report_of(session.node, "/v1/ledger/verify", "verified", "blocks")
-    return part_of({"report": report}, "report", Report)
+    return as_answer(report, LedgerReport)
 
 
-def verify_folder(data: Path, genesis: Path) -> Report:
+def verify_folder(data: Path, genesis: Path) -> LedgerReport:
     """Verify the ledger in the data folder of a stopped node.
 
     Raises:
@@ -181,8 +190,10 @@ def verify_folder(data: Path, genesis: Path) -> Report:
         )
         raise CareTraceError(error.code, str(error), hint=hint) from None
     bad = found.first_bad
-    finding = None if bad is None else _Finding(bad.height, bad.area, bad.why)
-    return Report(found.ok, found.from_height, found.to_height, found.blocks, finding)
+    finding = UNSET if bad is None else LedgerDamage(height=bad.height, area=bad.area, why=bad.why)
+    return LedgerReport(
+        ok=found.ok, from_=found.from_height, to=found.to_height, blocks=found.blocks, first_bad=finding
+    )
 
 
 # --- Following --------------------------------------------------------------------------------------------------------
@@ -191,21 +202,13 @@ def verify_folder(data: Path, genesis: Path) -> Report:
 _FOLLOW_SCHEMA = "caretrace.ledger.follow/1"
 
 
-class _Outcome(msgspec.Struct):
-    """The result of one transaction."""
-
-    transaction: str
-    status: str
-    events: list[Json]
-
-
 class _Block(msgspec.Struct):
-    """A block as the event stream shows it."""
+    """A block of the event stream. Unlike ``BlockEvents``, it keeps the fields of newer nodes' events."""
 
     height: int
     hash: str
     time: str
-    outcomes: list[_Outcome]
+    outcomes: list[Json]
 
 
 @ledger.command(
@@ -224,7 +227,8 @@ def follow(ctx: click.Context, session: Session, from_height: int | None, count:
     """
     height, after = None, None if from_height is None else from_height - 1
     for number, block in enumerate(blocks_until_stop(session.node, after, _Block), start=1):
-        answer = Answer(msgspec.to_builtins(block), _block_text(block))
+        fields = msgspec.to_builtins(block)
+        answer = Answer(fields, _block_text(as_answer(fields, BlockEvents)))
         if number == count:
             return answer
         show(answer, _FOLLOW_SCHEMA, as_json=ctx.meta["as_json"])
@@ -235,9 +239,9 @@ def follow(ctx: click.Context, session: Session, from_height: int | None, count:
     raise CareTraceError("node.not_reachable", "the node is stopping", exit_code=Exit.UNREACHABLE, hint=hint)
 
 
-def _block_text(block: _Block) -> str:
+def _block_text(block: BlockEvents) -> str:
     lines = [f"{block.height}  {block.time}  {len(block.outcomes)} transactions"]
     for outcome in block.outcomes:
-        kinds = ", ".join(str(event.get("kind", "")) for event in outcome.events)
+        kinds = ", ".join(event.kind for event in outcome.events)
         lines.append(f"    {outcome.transaction[:16]}  {outcome.status}  {kinds}".rstrip())
     return printable("\n".join(lines))

@@ -8,6 +8,7 @@ from urllib.parse import quote
 import click
 import msgspec
 
+from caretrace.answers.people import MailAddresses
 from caretrace.client.errors import CareTraceError
 from caretrace.client.session import Session
 from caretrace.keys.did import encode_did
@@ -20,21 +21,6 @@ from node.mail.messages import Language, MailError, MailServer, Message, Message
 
 _PAGE = "see docs/operating/mail.md"
 _who = click.option("--as", "who", metavar="NAME", help="Who gets the messages.  [the only key]")
-
-
-class _Mailbox(msgspec.Struct):
-    address: str
-    language: str
-    names: bool
-    refused: bool
-    by_earlier_key: bool
-
-
-class _Addresses(msgspec.Struct):
-    hospital: str
-    available: bool
-    confirmed: _Mailbox | None
-    pending: _Mailbox | None
 
 
 @click.group(cls=Noun)
@@ -89,14 +75,14 @@ def show(session: Session, who: str | None) -> Answer:
     return _shown(_ask(session, who))
 
 
-def _ask(session: Session, who: str | None, action: str = "", body: dict[str, Any] | None = None) -> _Addresses:
+def _ask(session: Session, who: str | None, action: str = "", body: dict[str, Any] | None = None) -> MailAddresses:
     did = encode_did(session.only_key(who).did)
     node = session.asking_as(did).node
     path = f"/v1/people/{quote(did)}/mail{action}"
-    return node.get(path, _Addresses) if body is None else node.post(path, body, _Addresses)
+    return node.get(path, MailAddresses) if body is None else node.post(path, body, MailAddresses)
 
 
-def _shown(found: _Addresses) -> Answer:
+def _shown(found: MailAddresses) -> Answer:
     now, pending = found.confirmed, found.pending
     rows: list[tuple[str, Any]] = [("messages go to", printable(now.address) if now else "nobody")]
     rows += [("language", now.language), ("names", now.names)] if now else []

@@ -1,15 +1,14 @@
 """``caretrace practitioner``: enrols, lists and revokes a hospital's practitioners."""
 
-from urllib.parse import quote
-
 import click
 
+from caretrace.answers.people import PractitionersPatient
 from caretrace.client.errors import usage_error
-from caretrace.client.http import Json, part_of
-from caretrace.client.lookup import fetch_all, find_did
+from caretrace.client.lookup import ask, find_did
 from caretrace.client.people import enrolment_call
 from caretrace.client.session import Session
 from caretrace.keys.did import encode_did
+from caretrace.operations.people import PATIENTS, PRACTITIONERS, OfMember, OfPerson
 from caretrace.protocol.codes import ROLES
 from caretrace.protocol.people import (
     PractitionerRevoked,
@@ -76,12 +75,9 @@ def revoke(session: Session, who: str) -> Answer:
 @reading
 def list_practitioners(session: Session, member: str | None) -> Answer:
     """List a member's practitioners, the newest first."""
-    fields = fetch_all(session, "/v1/practitioners", "practitioners", member=member)
+    page, fields = ask(session, PRACTITIONERS, OfMember(member))
     shown = session.wallet.shown
-    rows = [
-        [shown(str(p.get("did"))), p.get("role"), p.get("status"), p.get("valid_from"), p.get("valid_until")]
-        for p in part_of(fields, "practitioners", list[Json])
-    ]
+    rows = [[shown(p.did), p.role, p.status, p.valid_from, p.valid_until] for p in page.practitioners]
     nobody = f"{member or session.status.member} has no practitioners"
     text = table(["PRACTITIONER", "ROLE", "STATUS", "FROM", "UNTIL"], rows, nobody)
     return Answer(fields, text)
@@ -97,22 +93,22 @@ def list_patients(session: Session, who: str) -> Answer:
     Patients whose consents name a whole hospital are listed once the practitioner has requested their records.
     """
     did = find_did(session, who)
-    fields = fetch_all(session, f"/v1/practitioners/{quote(did)}/patients", "patients", "after")
-    recent, named = (part_of(fields, name, list[Json]) for name in ("recent", "patients"))
-    known = {each["patient"] for each in recent}
+    page, fields = ask(session, PATIENTS, OfPerson(did))
+    recent, named = page.recent or [], page.patients
+    known = {each.patient for each in recent}
     rows = [
-        [session.wallet.shown(str(each["patient"])), each["member"], _reading_right(each), each.get("last")]
-        for each in (*recent, *(each for each in named if each["patient"] not in known))
+        [session.wallet.shown(each.patient), each.member, _reading_right(each), each.last]
+        for each in (*recent, *(each for each in named if each.patient not in known))
     ]
     text = table(["PATIENT", "HOSPITAL", "MAY READ", "LAST ASKED FOR RECORDS"], rows, "no patients")
     return Answer({"practitioner": did} | fields, text)
 
 
-def _reading_right(each: Json) -> str:
+def _reading_right(each: PractitionersPatient) -> str:
     """Say until when a practitioner may read."""
-    if each["let_in"]:
-        return f"until {each['until']}" if each["until"] else "until it is revoked"
-    return f"emergency, until {each['emergency_until']}" if each.get("emergency_until") else "no"
+    if each.let_in:
+        return f"until {each.until}" if each.until else "until it is revoked"
+    return f"emergency, until {each.emergency_until}" if each.emergency_until else "no"
 
 
 @practitioner.command("show", example="caretrace practitioner show ben --node south")

@@ -9,7 +9,6 @@ import click
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import part_of
 from caretrace.client.lookup import fetch_state_receipt, find_did, find_id, find_transaction, said_long_ago
 from caretrace.client.receipts import fetch_receipt
 from caretrace.client.session import Session
@@ -79,7 +78,7 @@ def get(session: Session, transaction: str, out: Path | None) -> Answer:
     For evidence, you can give its own id (e-...) instead of the transaction's.
     """
     if transaction.startswith(IdKind.EVIDENCE.prefix):
-        transaction = part_of(find_evidence(session, transaction), "transaction", str)
+        transaction = find_evidence(session, transaction)[0].transaction
     found = find_transaction(session, transaction)
     fetched = fetch_receipt(session, found)
     place = out or Path(f"{found[:16]}.receipt")

@@ -5,10 +5,12 @@ from unicodedata import category
 
 import click
 
+from caretrace.answers.people import StaffNames
 from caretrace.client.errors import usage_error
-from caretrace.client.http import Json
-from caretrace.client.lookup import find_did
+from caretrace.client.http import Json, as_answer
+from caretrace.client.lookup import ask, find_did
 from caretrace.client.session import Session
+from caretrace.operations.people import STAFF, OfMember
 from cli.command import Answer, Noun
 from cli.layout import facts, table
 from cli.options import any_case, concerned, reading
@@ -61,7 +63,7 @@ def list_staff(session: Session, member: str | None) -> Answer:
 
     Without MEMBER it lists those of the node's member.
     """
-    return _staff_answer(session, session.node.get("/v1/staff", Json, member=member))
+    return _staff_answer(session, ask(session, STAFF, OfMember(member))[1])
 
 
 def change_staff(session: Session, **changes: Any) -> Answer:
@@ -85,7 +87,8 @@ def check_staff_text(text: str) -> str:
 
 
 def _staff_answer(session: Session, fields: Json) -> Answer:
-    rows = [[name, session.wallet.shown(did)] for did, name in fields["names"].items()]
-    about = facts((name, fields[name]) for name in ("member", "hospital", "contact"))
+    found = as_answer(fields, StaffNames)
+    rows = [[name, session.wallet.shown(did)] for did, name in found.names.items()]
+    about = facts([("member", found.member), ("hospital", found.hospital), ("contact", found.contact)])
     people = table(["NAME", "PRACTITIONER"], rows, "there are no names yet: caretrace staff name WHO NAME")
     return Answer(fields, f"{about}\n\n{people}")

@@ -5,14 +5,18 @@ from typing import get_args
 
 import click
 
-from caretrace.answers.treatment import TreatmentDeclaration, TreatmentEnd
-from caretrace.client.http import Json, as_answer
 from caretrace.client.lookup import ask, find_did, find_signer
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.did import parse_did
 from caretrace.operations.operation import OfPatient
-from caretrace.operations.treatment import TREATMENTS
+from caretrace.operations.treatment import (
+    DECLARE_TREATMENT,
+    END_TREATMENT,
+    TREATMENTS,
+    TreatmentToDeclare,
+    TreatmentToEnd,
+)
 from caretrace.protocol.consent import Exclude, ExclusionSet, Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.treatment import TREATMENT_DAYS_MAX, Reason
@@ -41,7 +45,7 @@ def treatment() -> None:
 @click.option("--from", "from_s", type=MOMENT, help="The start.  [now, or that of a treatment under way]")
 @click.option("--until", "until_s", type=END, required=True, help=f"The end, at most {TREATMENT_DAYS_MAX} days ahead.")
 @reading
-def declare(session: Session, who: str, reason: str, from_s: int | None, until_s: int) -> Answer:
+def declare(session: Session, who: str, reason: Reason, from_s: int | None, until_s: int) -> Answer:
     """Declare that the node's member treats a patient. To prolong the treatment, declare it again.
 
     The member's clinicians may then read the patient's records for treatment, except what the patient excludes. The
@@ -49,9 +53,8 @@ def declare(session: Session, who: str, reason: str, from_s: int | None, until_s
     caretrace members propose treatment-ground.
     """
     start = None if from_s is None else rfc3339(from_s * 1000)
-    body = {"patient": find_did(session, who), "reason": reason, "start": start, "end": rfc3339(until_s * 1000)}
-    fields = session.node.post("/v1/treatments", body, Json)
-    done = as_answer(fields, TreatmentDeclaration)
+    wish = TreatmentToDeclare(find_did(session, who), reason, rfc3339(until_s * 1000), start)
+    done, fields = ask(session, DECLARE_TREATMENT, wish)
 
     def summary() -> Summary:
         period = f"from {when(done.start)} until {when(done.end)}"
@@ -67,8 +70,7 @@ def declare(session: Session, who: str, reason: str, from_s: int | None, until_s
 @reading
 def end(session: Session, who: str) -> Answer:
     """End the treatment of a patient at the node's member now, or cancel a planned one."""
-    fields = session.node.post("/v1/treatments/end", {"patient": find_did(session, who)}, Json)
-    done = as_answer(fields, TreatmentEnd)
+    done, fields = ask(session, END_TREATMENT, TreatmentToEnd(find_did(session, who)))
     note = "" if done.changed else f"{done.member} had no treatment of this patient."
     sentence = f"{done.member} does not treat {session.wallet.shown(done.patient)} now."
     return Answer(fields, facts(fields.items()), note).summarised(lambda: Summary(sentence))

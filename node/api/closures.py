@@ -1,17 +1,17 @@
 """The routes that freeze a patient's file, and that show and correct which other files may be the same person's."""
 
 import logging
-from typing import Annotated
 
-import msgspec
 from fastapi import Request
 from msgspec.structs import replace
 
 from caretrace.answers.closures import UndoneClaim
 from caretrace.answers.patient_names import Freeze, Freezes, OtherFile, OtherFileList
 from caretrace.keys.did import encode_did
+from caretrace.operations import patient_names as operations
+from caretrace.operations.patient_names import FreezeChange, Separation, WrongClaim
 from node.api.patient_names import cause_of, known_patient
-from node.api.replies import PatientDid, ProblemError, ShortText, read_body
+from node.api.replies import PatientDid, ProblemError, read_body
 from node.api.routes import JSON, Reveals, route
 from node.api.services import Services
 from node.contracts.entries import PEOPLE, present_name
@@ -25,35 +25,6 @@ from node.views.rendering import show_time_ms
 
 log = logging.getLogger("caretrace.custody")
 
-Reason = Annotated[str, msgspec.Meta(max_length=512, pattern=r"\S")]
-
-
-class FreezeChange(msgspec.Struct, forbid_unknown_fields=True):
-    """A file to freeze, or with ``frozen`` false to open again."""
-
-    patient: ShortText
-    reason: Reason
-    frozen: bool = True
-    by: ShortText = ""
-
-
-class WrongClaim(msgspec.Struct, forbid_unknown_fields=True):
-    """The number of a file that the wrong person has claimed, and the right ``patient`` if they have a key."""
-
-    number: ShortText
-    reason: Reason
-    patient: ShortText = ""
-    by: ShortText = ""
-
-
-class Separation(msgspec.Struct, forbid_unknown_fields=True):
-    """The file ``other`` is not the ``patient``'s, although the node has taken it for theirs."""
-
-    patient: ShortText
-    other: ShortText
-    reason: Reason
-    by: ShortText = ""
-
 
 class FileClosures:
     """The routes by which the operator corrects who can read a file."""
@@ -63,7 +34,7 @@ class FileClosures:
         self._services = services
         self._closures, self._files = services.clearance.closures, services.clearance.other_files
 
-    @route("POST /v1/patient-files/freezes", reveals=Reveals.REGISTRATION, body=JSON.of(FreezeChange))
+    @route(operations.CHANGE_FREEZE.name, reveals=Reveals.REGISTRATION, body=JSON.of(FreezeChange))
     async def freeze(self, request: Request) -> Freezes:
         """Close a file for everybody at once, or end this member's freeze. The answer has the file's freezes."""
         wish = await read_body(request, FreezeChange)
@@ -75,7 +46,7 @@ class FileClosures:
         log.warning("%s has %s the file %s", cause.by, "frozen" if wish.frozen else "opened", wish.patient)
         return self._shown(await in_thread(self._closures.freezes, did, reads_only=True))
 
-    @route("GET /v1/patient-files/freezes", reveals=Reveals.REGISTRATION)
+    @route(operations.FREEZES.name, reveals=Reveals.REGISTRATION)
     async def freezes(self) -> Freezes:
         """The files that any member has frozen, the newest first."""
         return self._shown(await in_thread(self._closures.frozen_files, reads_only=True))
@@ -95,7 +66,7 @@ class FileClosures:
             ]
         )
 
-    @route("POST /v1/patient-files/wrong-claims", reveals=Reveals.IDENTITY, body=JSON.of(WrongClaim))
+    @route(operations.UNDO_CLAIM.name, reveals=Reveals.IDENTITY, body=JSON.of(WrongClaim))
     async def undo_claim(self, request: Request) -> UndoneClaim:
         """Freeze a file that the wrong person has claimed. Without a ``patient``, register a new one without a key.
 
@@ -128,7 +99,7 @@ class FileClosures:
             raise ProblemError(409, "claim.none", detail, field="number", hint=hint)
         return owner, None
 
-    @route("GET /v1/patient-files/other-files", reveals=Reveals.REGISTRATION)
+    @route(operations.OTHER_FILES.name, reveals=Reveals.REGISTRATION)
     async def other_files(self, patient: PatientDid) -> OtherFileList:
         """The files that may be the same person's as this one. Their exclusions apply to it."""
         state = self._services.ledger.state
@@ -145,7 +116,7 @@ class FileClosures:
         ]
         return OtherFileList(patient=patient, files=files, unanswered=sorted(known.unanswered))
 
-    @route("POST /v1/patient-files/separations", reveals=Reveals.REGISTRATION, body=JSON.of(Separation))
+    @route(operations.SEPARATE_FILES.name, reveals=Reveals.REGISTRATION, body=JSON.of(Separation))
     async def separate(self, request: Request) -> OtherFileList:
         """Note that one of these files is another person's. Its exclusions then no longer apply, for good."""
         wish = await read_body(request, Separation)

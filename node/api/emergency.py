@@ -7,6 +7,7 @@ from typing import Annotated
 from fastapi import Path, Query, Request
 
 from caretrace.answers.emergency import Emergency, EmergencyPage, LinkedFile, LinkedFiles, RefusedEmergency
+from caretrace.operations import emergency as operations
 from caretrace.protocol.emergency import NUMBER_DIGITS, OpenEmergency
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import explain
@@ -60,7 +61,7 @@ class Emergencies:
         self._wall_ms = services.wall_ms
 
     @route(
-        "GET /v1/cases",
+        operations.EMERGENCIES.name,
         reveals=Reveals.TRAIL,
         people=rights.owner_of_trail,
         offices=[OFFICER],
@@ -94,7 +95,7 @@ class Emergencies:
         found.cases, found.height = [self._named(each) for each in found.cases], self._ledger.head.header.height
         return found
 
-    @route("GET /v1/cases/{case}", reveals=Reveals.TRAIL, people=rights.parties_of_case, offices=[OFFICER])
+    @route(operations.EMERGENCY.name, reveals=Reveals.TRAIL, people=rights.parties_of_case, offices=[OFFICER])
     async def case(self, case: TypedId) -> Emergency:
         """One emergency, and its words if they were sealed to this node's member."""
         raw, entry = self._found(case)
@@ -125,7 +126,7 @@ class Emergencies:
         ]
         return LinkedFiles(linked=files, unanswered=unanswered)
 
-    @route("GET /v1/refused-emergencies/{number}", reveals=Reveals.TRAIL, people=rights.practitioners)
+    @route(operations.REFUSED_EMERGENCY.name, reveals=Reveals.TRAIL, people=rights.practitioners)
     async def refused(self, number: Number) -> RefusedEmergency:
         """An emergency of the last hour that was refused for want of a second hospital: who asks about whom, and why.
 

@@ -14,6 +14,7 @@ from starlette.responses import Response
 
 from caretrace.answers import ledger as answers
 from caretrace.answers.events import BlockEvents, TransactionEvents
+from caretrace.operations import ledger as operations
 from caretrace.protocol.block import OUTCOME, single_outcomes
 from caretrace.protocol.codec import DecodeError, encode
 from caretrace.protocol.consent import EndExclusion, Revoke
@@ -147,7 +148,7 @@ class Transactions:
                 raise ProblemError(403, code, words_of(code), hint=hint_of(code))
 
     @route(
-        "GET /v1/transactions/{tx_id}",
+        operations.TRANSACTION.name,
         reveals=Reveals.TRANSACTIONS,
         people=rights.knowers_of_id,
         programs=Scopes("cu"),
@@ -348,7 +349,7 @@ class Lookups:
             self._ledger.check_history()
         return answers.Matches(matches=matches)
 
-    @route("GET /v1/blocks/{height}", reveals=Reveals.TRANSACTIONS)
+    @route(operations.BLOCK.name, reveals=Reveals.TRANSACTIONS)
     async def block(self, height: Annotated[str, Path(max_length=20, description="height, or head")]) -> answers.Block:
         """A committed block: header, certificate, roots, and the outcome of each transaction."""
         head = self._ledger.head.header.height

@@ -87,7 +87,7 @@ class Members:
             raise not_found("proposal", "proposal.not_found")
         return list_proposals(self._ledger.state, self._time_ms, raw, limit)
 
-    @route("GET /v1/proposals/{proposal}", reveals=Reveals.NETWORK)
+    @route(operations.PROPOSAL.name, reveals=Reveals.NETWORK)
     async def proposal(self, proposal: TypedId) -> Proposal:
         """One proposal with its votes."""
         shown = show_proposal(self._ledger.state, typed(IdKind.PROPOSAL, proposal, "proposal"), self._time_ms)
@@ -104,7 +104,7 @@ class Members:
         listed = list_evidence(self._ledger.state, limit + 1, last)
         return EvidencePage(evidence=listed[:limit], next=next_after(listed, limit, lambda each: each.evidence))
 
-    @route("GET /v1/evidence/{evidence}", reveals=Reveals.NETWORK)
+    @route(operations.PIECE_OF_EVIDENCE.name, reveals=Reveals.NETWORK)
     async def evidence(self, evidence: TypedId) -> Evidence:
         """The evidence against one member's key at one height."""
         raw = typed(IdKind.EVIDENCE, evidence, "evidence")

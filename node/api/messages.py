@@ -19,6 +19,7 @@ from caretrace.answers.messages import (
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.encryption import WORDS_BYTES_MAX, seal_words
 from caretrace.keys.encryption import Words as SealedAbout
+from caretrace.operations.operation import ShortText
 from caretrace.protocol.codec import Bytes64
 from caretrace.protocol.emergency import SealedWords
 from caretrace.protocol.ids import IdKind
@@ -30,7 +31,7 @@ from node.api import rights
 from node.api.delegates import limited_caller
 from node.api.office_looks import officer_of
 from node.api.record import Corrections
-from node.api.replies import ProblemError, ShortText, hint_of, person, read_body, typed, words_of
+from node.api.replies import ProblemError, hint_of, person, read_body, typed, words_of
 from node.api.routes import JSON, OFFICER, OWN_FILES, Reveals, route
 from node.api.services import Services
 from node.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, RECORDS, acts_for

@@ -27,10 +27,13 @@ from caretrace.answers.patient_names import (
     PatientSearchNotes,
 )
 from caretrace.keys.did import encode_did
+from caretrace.operations import patient_names as operations
+from caretrace.operations.operation import ShortText
+from caretrace.operations.patient_names import NameToForget, NumbersToMove
 from node.access_log.days import day_of, zone_name, zone_of
 from node.api import rights
 from node.api.record import RECORDS_MAX, custody_problems
-from node.api.replies import FhirPatient, PatientDid, ProblemError, ShortText, hint_of, person, read_body
+from node.api.replies import FhirPatient, PatientDid, ProblemError, hint_of, person, read_body
 from node.api.rights import Inquiry
 from node.api.routes import (
     DESK,
@@ -197,19 +200,6 @@ def cause_of(services: Services, request: Request, by: str, reason: str) -> Caus
 _MOVES = "/v1/patient-numbers/moves"
 
 
-class NumbersToMove(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """Numbers, and the patient to whom they belong. ``MoveWish`` explains the options."""
-
-    numbers: Annotated[tuple[ShortText, ...], msgspec.Meta(min_length=1, max_length=64)]
-    patient: str
-    reason: Annotated[str, msgspec.Meta(max_length=512, pattern=r"\S")]
-    by: ShortText = ""
-    only: bool = False
-    records: tuple[str, ...] = ()
-    all: bool = False
-    dry_run: bool = False
-
-
 class NumberMoves:
     """The routes that move a number to another patient, and show the trace of that."""
 
@@ -220,7 +210,7 @@ class NumberMoves:
         self._mover = NumberMover(services.filing)
         self._moving = trio.Lock()
 
-    @route("GET /v1/patient-numbers/moves", reveals=Reveals.IDENTITY)
+    @route(operations.NUMBER_HISTORY.name, reveals=Reveals.IDENTITY)
     async def trace(self, number: Number) -> NumberHistory:
         """Whose number this is, and how it was moved between patients."""
         owner, moves = await self._mover.owner(number), await in_thread(self._numbers.moves, number)
@@ -237,7 +227,7 @@ class NumberMoves:
         return NumberHistory(number=number, patient=encode_did(owner), moves=shown)
 
     @route(
-        "POST /v1/patient-numbers/moves",
+        operations.MOVE_NUMBERS.name,
         reveals=Reveals.IDENTITY,
         programs=Scopes("u", "Patient"),
         view=OWN_FILES,
@@ -293,13 +283,6 @@ class PatientsToName(msgspec.Struct, forbid_unknown_fields=True):
 
     patients: Annotated[tuple[ShortText, ...], msgspec.Meta(max_length=PATIENTS_MAX)]
     details: bool = False
-
-
-class NameToForget(msgspec.Struct, forbid_unknown_fields=True):
-    """The number or the DID of the patient to forget."""
-
-    number: ShortText = ""
-    patient: ShortText = ""
 
 
 def _days_later(day: date, days: int) -> date:
@@ -476,7 +459,7 @@ class PatientNameRoutes:
             raise ProblemError(403, "search.not_clinician", "only this hospital's clinicians can search for patients")
         return asked.caller.did
 
-    @route("POST /v1/patient-names/forget", reveals=Reveals.IDENTITY, body=JSON.of(NameToForget))
+    @route(operations.FORGET_NAME.name, reveals=Reveals.IDENTITY, body=JSON.of(NameToForget))
     async def forget(self, request: Request) -> ForgottenName:
         """Remove name, birth date, address and e-mail address of a ``patient``, or of the person with a ``number``."""
         wish, names = await read_body(request, NameToForget), self._search.names

@@ -18,6 +18,7 @@ from starlette.responses import Response
 from caretrace.answers import people as answers
 from caretrace.answers.ledger import MemberSignature
 from caretrace.keys.did import encode_did
+from caretrace.operations import people as operations
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import AppointGuardian, FinishRecovery
@@ -100,7 +101,7 @@ class People:
         return self._ledger.head.header.time_ms // 1000
 
     @route(
-        "GET /v1/people/{did}",
+        operations.PERSON.name,
         reveals=Reveals.REGISTRATION,
         people=rights.acquaintances,
         programs=Scopes("cu"),
@@ -148,7 +149,7 @@ class People:
         if not is_told:
             shown.name, shown.name_withheld = None, True
 
-    @route("GET /v1/practitioners", reveals=Reveals.STAFF, people=rights.anyone)
+    @route(operations.PRACTITIONERS.name, reveals=Reveals.STAFF, people=rights.anyone)
     async def practitioners(
         self, member: Annotated[str, Query(max_length=32)] = "", before: Before = "", limit: Limit = LIST_LENGTH_MAX
     ) -> answers.PractitionerPage:
@@ -191,7 +192,7 @@ class People:
         is_limit_reached = asked is not None and self._names.is_limit_reached(asked)
         return answers.Physicians(physicians=found, limit_reached=is_limit_reached)
 
-    @route("GET /v1/practitioners/{did}/patients", reveals=Reveals.CONSENTS, people=rights.person_in_path)
+    @route(operations.PATIENTS.name, reveals=Reveals.CONSENTS, people=rights.person_in_path)
     async def patients(self, did: PathDid, after: After = "", limit: Limit = LIST_LENGTH_MAX) -> answers.PatientPage:
         """The patients whose consents name a practitioner, a page at a time.
 
@@ -211,7 +212,7 @@ class People:
             page.recent = await trio.to_thread.run_sync(list_recent, self._ledger, raw, who)
         return page
 
-    @route("GET /v1/people/{did}/represented", reveals=Reveals.REGISTRATION, people=rights.person_in_path)
+    @route(operations.REPRESENTED.name, reveals=Reveals.REGISTRATION, people=rights.person_in_path)
     async def represented(
         self, did: PathDid, after: After = "", limit: Limit = LIST_LENGTH_MAX
     ) -> answers.RepresentedPage:
@@ -460,7 +461,7 @@ class StaffLists:
         self._ledger = services.ledger
         self._member = services.custodian.member
 
-    @route("GET /v1/staff", reveals=Reveals.STAFF, view=filtered("member", is_own_by_default=True))
+    @route(operations.STAFF.name, reveals=Reveals.STAFF, view=filtered("member", is_own_by_default=True))
     async def staff(
         self, request: Request, member: Annotated[str, Query(max_length=32, description="whose list")] = ""
     ) -> answers.StaffNames:

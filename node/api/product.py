@@ -209,7 +209,7 @@ class Products:
         self._add_responder(shown, request.query_params)
         return shown
 
-    @route("GET /v1/products/barcode", reveals=Reveals.GOODS, people=rights.anyone)
+    @route(operations.BARCODE.name, reveals=Reveals.GOODS, people=rights.anyone)
     async def barcode(self, text: Scanned) -> Barcode:
         """The content of a pack's barcode.
 
@@ -246,7 +246,7 @@ class Products:
         """The packs that this member holds, by lot, and its closed containers."""
         return await trio.to_thread.run_sync(self._trade.inventory.held)
 
-    @route("GET /v1/products/catalog", reveals=Reveals.GOODS)
+    @route(operations.CATALOG.name, reveals=Reveals.GOODS)
     async def catalog(self) -> Catalog:
         """The names and strengths that this member has given to products."""
         return Catalog(products=await trio.to_thread.run_sync(self._trade.book.products))

@@ -539,7 +539,7 @@ class Holders:
             raise ProblemError(status, error.code, str(error), hint=hint_of(error.code)) from None
         return CopyProgress(record=record, member=self._member, bytes=size_bytes, fetched=come_bytes)
 
-    @route("GET /v1/erasures", reveals=Reveals.RECORDS)
+    @route(operations.ERASURES.name, reveals=Reveals.RECORDS)
     async def erasures(self, first: From = 0) -> ErasurePage:
         """The records that this node's member still has to erase.
 
@@ -549,7 +549,7 @@ class Holders:
         following = first + ERASURES_PER_PAGE_MAX if len(found) == ERASURES_PER_PAGE_MAX else None
         return ErasurePage(erasures=found, next=following, height=self._ledger.head.header.height)
 
-    @route("GET /v1/records/{record}/erasure", reveals=Reveals.RECORDS, people=rights.patient_of_record)
+    @route(operations.ERASURE.name, reveals=Reveals.RECORDS, people=rights.patient_of_record)
     async def erasure(self, request: Request, record: RecordId) -> Erasure:
         """Each holder's answer to an erasure, the missing answers, and the people who had read the record."""
         raw = typed(IdKind.RECORD, record, "record")
@@ -1078,7 +1078,7 @@ class Mixups:
         """Use a node's parts."""
         self._review = MixupReview(services.filing)
 
-    @route("GET /v1/mixed-up-records", reveals=Reveals.RECORDS)
+    @route(operations.MIXED_UP_RECORDS.name, reveals=Reveals.RECORDS)
     async def list_records(self, patient: PatientDid) -> MixedUpRecords:
         """A patient's records here that are doubled, merged or wrongly replaced, or lack labels or their medicine."""
         found = await self._review.find(person(patient, "patient"))

@@ -195,7 +195,6 @@ RecordId = Annotated[str, Path(max_length=64, description=f"record id, {IdKind.R
 PathDid = Annotated[str, Path(max_length=64, description="DID")]
 QueryDid = Annotated[str, Query(max_length=64, description="DID")]
 PatientDid = Annotated[str, Query(alias="patient", max_length=64, description="the patient's DID")]
-ShortText = Annotated[str, msgspec.Meta(max_length=512)]
 
 
 def hex_id(text: str, field: str) -> bytes:

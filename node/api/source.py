@@ -17,11 +17,12 @@ from caretrace.answers.source import (
     Withdrawals,
 )
 from caretrace.keys.did import encode_did
+from caretrace.operations.operation import ShortText
 from caretrace.protocol.ids import IdKind
 from node.api.ledger import all_refused
 from node.api.patient_names import known_patient
 from node.api.record import custody_problems
-from node.api.replies import RETRY_AFTER_S, ProblemError, ShortText, hint_of, read_body, typed, words_of
+from node.api.replies import RETRY_AFTER_S, ProblemError, hint_of, read_body, typed, words_of
 from node.api.routes import BINARY, JSON, Reveals, route
 from node.api.services import Services
 from node.fhir.people import one_line

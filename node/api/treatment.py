@@ -4,16 +4,16 @@ from codecs import BOM_UTF8
 from datetime import UTC, datetime, time, timedelta
 from typing import TypeVar
 
-import msgspec
 from fastapi import Request
 from msgspec.structs import asdict
 
 from caretrace.answers import treatment as answers
 from caretrace.operations import treatment as operations
+from caretrace.operations.treatment import DECLARE_TREATMENT, END_TREATMENT, TreatmentToDeclare, TreatmentToEnd
 from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.refusals import REFUSALS
-from caretrace.protocol.treatment import DeclareTreatment, EndTreatment, Reason
+from caretrace.protocol.treatment import DeclareTreatment, EndTreatment
 from node.api import rights
 from node.api.replies import ProblemError, QueryDid, decode_json, hint_of, person
 from node.api.rights import viewer_of
@@ -35,20 +35,6 @@ from node.views.treatment import list_treatments, show_treatment
 LIFETIME_S = 60
 _STATUS = {"refused": 403, "not_found": 404, "not_committed": 504, "unreachable": 503}
 T = TypeVar("T")
-
-
-class TreatmentToEnd(msgspec.Struct, forbid_unknown_fields=True):
-    """The patient whose treatment ends."""
-
-    patient: str
-
-
-class TreatmentToDeclare(TreatmentToEnd, forbid_unknown_fields=True):
-    """A treatment. Its ``start`` and ``end`` are times with a zone, or days in UTC."""
-
-    reason: Reason
-    end: str
-    start: str | None = None
 
 
 class Treatments:
@@ -78,7 +64,7 @@ class Treatments:
         return answers.Treatments(is_ground=TREATMENT_GROUND.get(state) is not None, treatments=shown)
 
     @route(
-        "POST /v1/treatments",
+        DECLARE_TREATMENT.name,
         reveals=Reveals.CONSENTS,
         programs=Scopes(named="__declare-treatments"),
         view=filtered("patient"),
@@ -101,7 +87,7 @@ class Treatments:
         return answers.TreatmentDeclaration(**shown, changed=bool(sent), transaction=sent)
 
     @route(
-        "POST /v1/treatments/end",
+        END_TREATMENT.name,
         reveals=Reveals.CONSENTS,
         programs=Scopes(named="__declare-treatments"),
         body=JSON.of(TreatmentToEnd),

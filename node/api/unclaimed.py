@@ -15,9 +15,11 @@ from caretrace.answers.patient_names import (
     PatientFile,
 )
 from caretrace.keys.did import encode_did
-from caretrace.protocol.people import IdentityEvidence
+from caretrace.operations import patient_names as operations
+from caretrace.operations.operation import ShortText
+from caretrace.operations.patient_names import CheckedIdentity, ObjectionChange
 from node.api.patient_names import cause_of, known_patient
-from node.api.replies import FhirPatient, PatientDid, ProblemError, ShortText, hint_of, person, read_body
+from node.api.replies import FhirPatient, PatientDid, ProblemError, hint_of, person, read_body
 from node.api.routes import DESK, JSON, OFFICER, OWN_FILES, Reveals, Scopes, route
 from node.api.services import Services
 from node.contracts.entries import all_names
@@ -36,23 +38,6 @@ class FileToRegister(msgspec.Struct, forbid_unknown_fields=True):
 
     numbers: Annotated[tuple[ShortText, ...], msgspec.Meta(min_length=1, max_length=64)]
     people: tuple[FhirPatient, ...] = ()
-
-
-class ObjectionChange(msgspec.Struct, forbid_unknown_fields=True):
-    """The number of a patient who objects to a file without a key, or no longer does."""
-
-    number: ShortText
-    withdraw: bool = False
-    by: ShortText = ""
-
-
-class CheckedIdentity(msgspec.Struct, forbid_unknown_fields=True):
-    """``key`` is the patient's new key or the guardian, as a DID."""
-
-    patient: ShortText
-    key: ShortText
-    evidence: IdentityEvidence
-    by: ShortText = ""
 
 
 class UnclaimedFiles:
@@ -91,7 +76,7 @@ class UnclaimedFiles:
         unclaimed = is_unclaimed(self._services.ledger.state, did)
         return FileRegistration(patient=encode_did(did), new=is_new, unclaimed=unclaimed)
 
-    @route("GET /v1/patient-files", reveals=Reveals.IDENTITY, offices=[DESK, OFFICER], view=OWN_FILES)
+    @route(operations.PATIENT_FILE.name, reveals=Reveals.IDENTITY, offices=[DESK, OFFICER], view=OWN_FILES)
     async def file(self, patient: PatientDid) -> PatientFile:
         """Whether a file is unclaimed, whether its claim needs a second hospital, and who has checked whom here.
 
@@ -126,7 +111,7 @@ class UnclaimedFiles:
         )
 
     @route(
-        "POST /v1/patient-files/checks",
+        operations.NOTE_CHECK.name,
         reveals=Reveals.NOTHING,
         offices=[DESK],
         view=OWN_FILES,
@@ -147,7 +132,7 @@ class UnclaimedFiles:
         return NewIdentityCheck(patient=stated.patient, by=check.cause.by, time=show_time_ms(check.cause.time_ms))
 
     @route(
-        "POST /v1/patient-files/objections",
+        operations.CHANGE_OBJECTION.name,
         reveals=Reveals.IDENTITY,
         offices=[DESK],
         view=OWN_FILES,
@@ -178,7 +163,7 @@ class UnclaimedFiles:
             kept_by=kept_by,
         )
 
-    @route("GET /v1/patient-files/objections", reveals=Reveals.IDENTITY)
+    @route(operations.OBJECTIONS.name, reveals=Reveals.IDENTITY)
     async def objections(self) -> ObjectionNotes:
         """The numbers of the patients who want no file without a key, the newest first."""
         found = await in_thread(self._registrar.objections.all, reads_only=True)

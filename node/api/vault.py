@@ -2,6 +2,7 @@
 
 from caretrace.answers.record import RefusedRegistration, RefusedRegistrations
 from caretrace.keys.did import encode_did
+from caretrace.operations import record as operations
 from caretrace.protocol.ids import IdKind
 from node.api.replies import words_of
 from node.api.routes import Reveals, route
@@ -17,7 +18,7 @@ class RefusedRecords:
         """Use a node's parts."""
         self._registrations = services.deposits.registrations
 
-    @route("GET /v1/vault/refused", reveals=Reveals.RECORDS)
+    @route(operations.REFUSED_REGISTRATIONS.name, reveals=Reveals.RECORDS)
     async def refused_records(self) -> RefusedRegistrations:
         """Accepted records that the ledger has refused after their sender had stopped waiting."""
         shown = [self._show(record, owed) for owed in self._registrations.refused() for record in owed.records]

@@ -3,7 +3,7 @@ import io
 
 import pytest
 
-from cli.trail_forms import as_csv, as_spreadsheet, outcome
+from cli.trail_forms import as_csv, as_spreadsheet, line_in, outcome
 
 
 @pytest.mark.parametrize("text", ["=1+1", "+1", "-1", "@SUM(A1)", "\n=1", "\uff1d1+1"])
@@ -34,4 +34,13 @@ def test_a_spreadsheet_has_a_mark_tabs_and_umlauts_and_keeps_text_as_text() -> N
 
 
 def test_the_deadline_of_a_review_has_its_time_zone() -> None:
-    assert outcome({"outcome": "ok", "review_by": "2026-12-24T12:48:04.845Z"}) == "review by 2026-12-24 12:48 UTC"
+    opened = {
+        "time": "2026-12-21T12:48:04.845Z",
+        "height": 9,
+        "transaction": "ab",
+        "actor": "ben",
+        "action": "emergency",
+    }
+    line = line_in(opened | {"outcome": "ok", "review_by": "2026-12-24T12:48:04.845Z"})
+
+    assert outcome(line) == "review by 2026-12-24 12:48 UTC"

@@ -1,11 +1,12 @@
 import pytest
 from msgspec.structs import replace
 
+from caretrace.answers.product import PackVerdict
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json
+from caretrace.client.http import Json, as_answer
 from caretrace.protocol.product_state import ProvenPack
+from cli.commands.product import product
 from cli.commands.product.packs import One
-from cli.commands.product.product import require_proven
 
 ASKED = One("614141123452", "0042", "A-17")
 PROVEN = ProvenPack(
@@ -24,10 +25,15 @@ TOLD: Json = {
     "gtin": "00614141123452",
     "serial": "0042",
     "verdict": "genuine",
+    "reason": None,
     "lot": "A-17",
     "expiry": "2028-06-30T23:59:59Z",
     "maker": "north",
 }
+
+
+def require_proven(asked: One, told: Json, proven: ProvenPack | None) -> None:
+    product.require_proven(asked, as_answer(told, PackVerdict), proven)
 
 
 def test_a_verdict_that_is_proven_is_believed() -> None:
@@ -35,7 +41,7 @@ def test_a_verdict_that_is_proven_is_believed() -> None:
     require_proven(ASKED._replace(lot="A-18"), TOLD | {"verdict": "wrong-lot"}, PROVEN)
     require_proven(ASKED._replace(expiry="280600"), TOLD, PROVEN)
     require_proven(ASKED._replace(expiry="290630"), TOLD | {"verdict": "wrong-expiry"}, PROVEN)
-    require_proven(ASKED, {"verdict": "unknown"}, None)
+    require_proven(ASKED, TOLD | {"verdict": "unknown"}, None)
 
 
 @pytest.mark.parametrize(

@@ -12,14 +12,16 @@ from urllib.parse import quote
 import click
 import msgspec
 
+from caretrace.answers.access import AccessLine
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, part_of
-from caretrace.client.lookup import fetch_all, find_did, find_id
+from caretrace.client.http import Json, as_answer
+from caretrace.client.lookup import ask, find_did, find_id
 from caretrace.client.reading import CreatedBy, confirm_on_ledger
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.writing import await_commit
 from caretrace.keys.did import encode_did
+from caretrace.operations.access import ACCESSES, AccessesQuestion
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Noun
 from cli.layout import facts, short, table
@@ -97,23 +99,18 @@ def list_accesses(
     """
     if (patient_name is None) is (practitioner_name is None):
         raise usage_error("choose --patient or --practitioner", "--patient PATIENT or --practitioner WHO")
-    moments = {"from": from_s, "to": until_s}
-    query = {name: None if moment is None else rfc3339(moment * 1000) for name, moment in moments.items()}
-    fields = fetch_all(
-        session,
-        "/v1/accesses",
-        "accesses",
-        cursor="after",
-        limit=_PAGE_LENGTH,
+    question = AccessesQuestion(
         patient=find_did(session, patient_name) if patient_name else None,
         practitioner=find_did(session, practitioner_name) if practitioner_name else None,
-        fold="false" if is_whole else None,
-        **query,
+        from_=None if from_s is None else rfc3339(from_s * 1000),
+        to=None if until_s is None else rfc3339(until_s * 1000),
+        fold=not is_whole,
+        limit=_PAGE_LENGTH,
     )
-    # Nodes of 0.1.0 answer one page, and do not name the fields by which lines are combined.
-    folded_by = part_of({"folded_by": fields.pop("folded_by", [])}, "folded_by", list[str])
-    fields["accesses"] = _folded(fields["accesses"], folded_by)
-    rows = [_access_row(session, each) for each in fields["accesses"]]
+    page, fields = ask(session, ACCESSES, question)
+    fields.pop("folded_by", None)
+    lines = fields["accesses"] = _folded(fields["accesses"], page.folded_by)
+    rows = [_access_row(session, each) for each in lines]
     columns = [
         f"LAST ({zone_title(hospital_zone(session))})",
         "TIMES",
@@ -126,14 +123,14 @@ def list_accesses(
         "ID",
     ]
     silent = [
-        f"{each['member']}, which holds records, is unreachable since {each['unreachable_since']}"
-        for each in part_of(fields, "custodians", list[Json])
-        if each["unreachable_since"]
+        f"{each.member}, which holds records, is unreachable since {each.unreachable_since}"
+        for each in page.custodians
+        if each.unreachable_since
     ]
     text = table(columns, rows, "the ledger has no request")
     brief = table([columns[0], "WHO", "WHAT CAME OF IT", "ID"], map(_brief_row, rows), text)
     listed = Answer(fields, text, "\n".join(silent)).summarised(lambda: Summary(body=brief))
-    return replace(listed, text=text + whom_to_ask(fields["accesses"]))
+    return replace(listed, text=text + whom_to_ask(lines))
 
 
 def _brief_row(row: list[object]) -> list[object]:
@@ -150,43 +147,45 @@ def _folded(lines: Sequence[Json], folded_by: Sequence[str]) -> list[Json]:
         same = tuple(str(line.get(name)) for name in folded_by) if folded_by else number
         before = folded.pop(same, None)
         if before is not None:
-            line |= {"count": part_of(before, "count", int) + part_of(line, "count", int), "first": before.get("first")}
+            earlier, later = as_answer([before, line], list[AccessLine])
+            line |= {"count": earlier.count + later.count, "first": earlier.first}
         folded[same] = line
     return list(folded.values())
 
 
-def _access_row(session: Session, each: Json) -> list[object]:
+def _access_row(session: Session, fields: Json) -> list[object]:
+    each = as_answer(fields, AccessLine)
     return [
-        time_cell(each.get("time"), hospital_zone(session)),
-        each.get("count"),
-        actor_of(session.wallet, each),
-        each.get("hospital") or each.get("member"),
-        short(each.get("record")),
-        each.get("category"),
-        each.get("purpose") or each.get("reason"),
+        time_cell(each.time, hospital_zone(session)),
+        each.count,
+        actor_of(session.wallet, fields),
+        each.hospital or each.member,
+        short(each.record),
+        each.category,
+        each.purpose or each.reason,
         _access_words(each),
-        short(each.get("access") or each.get("case") or each.get("transaction")),
+        short(each.access or each.case or each.transaction),
     ]
 
 
-def _access_words(each: Json) -> str:
-    state = each.get("state")
+def _access_words(each: AccessLine) -> str:
+    state = each.state
     if state == "denied":
         calls = {"serve": "serving ", "emergency": "emergency ", "vouch": "agreement ", "review": "review "}
-        return f"{calls.get(str(each.get('action')), '')}denied: {each.get('code')}"
-    if each.get("unreachable_since"):
-        return f"{state}: {each.get('custodian')} is unreachable since {each['unreachable_since']}"
+        return f"{calls.get(each.action, '')}denied: {each.code}"
+    if each.unreachable_since:
+        return f"{state}: {each.custodian} is unreachable since {each.unreachable_since}"
     said = {
         "added-again": "added again after an erasure",
-        "permitted": f"permitted until {each.get('until')}, not served yet",
-        "not-served": f"permitted, not served: {each.get('why')}",
+        "permitted": f"permitted until {each.until}, not served yet",
+        "not-served": f"permitted, not served: {each.why}",
         "served": "served, not confirmed by the reader",
         "received": "read",
         "opened": "emergency opened",
         "agreed": "agreed to a colleague's emergency",
     }
-    words = said.get(str(state), f"emergency judged {state}")
-    return f"{words}, in an emergency" if each.get("case") and each.get("action") == "read" else words
+    words = said.get(state, f"emergency judged {state}")
+    return f"{words}, in an emergency" if each.case and each.action == "read" else words
 
 
 @access.command(

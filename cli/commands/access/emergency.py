@@ -7,15 +7,14 @@ from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 import click
 import msgspec
 
+from caretrace.answers.access import AccessPermit
 from caretrace.answers.emergency import Emergency
 from caretrace.client.emergencies import (
     EmergencyAccess,
-    OpenCase,
     emergency_call,
     emergency_categories,
     emergency_in,
@@ -24,8 +23,8 @@ from caretrace.client.emergencies import (
     open_already,
 )
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Hex, Json, part_of
-from caretrace.client.lookup import find_did, find_id
+from caretrace.client.http import Json, from_hex
+from caretrace.client.lookup import ask, entries_of, find_did, find_id
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import make_body, read_draft, require_protocol, send, write_draft
 from caretrace.client.session import Session
@@ -33,8 +32,17 @@ from caretrace.client.times import rfc3339, show_time
 from caretrace.client.wallet import Key
 from caretrace.client.writing import await_commit
 from caretrace.keys.did import encode_did, parse_did
+from caretrace.operations.access import PERMIT, OnePermit
+from caretrace.operations.emergency import (
+    EMERGENCIES,
+    EMERGENCY,
+    REFUSED_EMERGENCY,
+    EmergenciesQuestion,
+    OneEmergency,
+    OneRefusal,
+)
 from caretrace.protocol.codec import Value
-from caretrace.protocol.codes import EMERGENCY_REASONS, NOT_IN_EMERGENCIES
+from caretrace.protocol.codes import EMERGENCY_REASONS, NOT_IN_EMERGENCIES, PURPOSES
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.emergency import (
     EmergencyOpened,
@@ -47,9 +55,10 @@ from caretrace.protocol.emergency import (
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, sign_body
 from cli.command import Answer, Verb
-from cli.layout import facts, table
-from cli.lookup import actor, actor_of
+from cli.layout import facts, short, table
+from cli.lookup import actor, actor_of, person_of
 from cli.options import FILE, any_case, concerned, reading, signing, writing
+from cli.summary import Mark, Summary, listed, when
 from cli.writing import answer, confirm_second, write, write_call
 
 # --- Opening and reviewing --------------------------------------------------------------------------------------------
@@ -183,27 +192,25 @@ def review(session: Session, case_id: str, verdict: Any) -> Answer:
     if "case" not in told.fields or session.status.protocol.version < 3:
         return told
     try:
-        note = _consequences(session.node.get(f"/v1/cases/{quote(found)}", Json))
+        note = _consequences(ask(session, EMERGENCY, OneEmergency(found))[0])
     except CareTraceError as error:
         # The verdict is on the ledger, so an error here must not look as if it had failed.
         note = f"The verdict counts, but its consequences cannot be shown: {error.message}"
     return replace(told, note=note)
 
 
-def _consequences(case: Json) -> str:
+def _consequences(case: Emergency) -> str:
     """Say what a verdict on an emergency will cause, or has caused; empty before protocol version 3."""
     needs = (
         "needs a second hospital for each emergency, until one of those is found justified. "
-        f"The next emergency of anybody at {case.get('member')} needs a second hospital too."
+        f"The next emergency of anybody at {case.member} needs a second hospital too."
     )
-    if case.get("verdict_has_consequences"):
-        restores = (
-            " If you find it justified, they can act alone again." if case.get("justified_restores_trust") else ""
-        )
+    if case.verdict_has_consequences:
+        restores = " If you find it justified, they can act alone again." if case.justified_restores_trust else ""
         return f"If you find it unjustified, the practitioner {needs}{restores}"
-    if not case.get("practitioner_needs_second"):
+    if not case.practitioner_needs_second:
         return ""
-    if case.get("status") == "unjustified":
+    if case.status == "unjustified":
         return f"From now on, the practitioner {needs}"
     return "The practitioner still needs a second hospital, because another emergency was found unjustified."
 
@@ -235,16 +242,16 @@ def cases(
     """List emergencies, the newest first, with the deadline of each review."""
     if [patient_name, practitioner_name, member].count(None) < 2:
         raise usage_error("choose whose emergencies to list", "one of --patient, --practitioner, --member")
-    query = {
-        "patient": find_did(session, patient_name) if patient_name else None,
-        "practitioner": find_did(session, practitioner_name) if practitioner_name else None,
-        "member": member,
-        "open": "true" if is_open else None,
-    }
-    found = list(islice(session.node.entries("/v1/cases", "cases", **query), limit))
-    rows = [_case_row(session, each) for each in part_of({"cases": found}, "cases", list[Emergency])]
+    question = EmergenciesQuestion(
+        patient=find_did(session, patient_name) if patient_name else None,
+        practitioner=find_did(session, practitioner_name) if practitioner_name else None,
+        member=member,
+        open=is_open,
+    )
+    found = list(islice(entries_of(session, EMERGENCIES, question, Emergency), limit))
+    rows = [_case_row(session, each) for each, _ in found]
     columns = ["CASE", "STATUS", "PATIENT", "BY", "MEMBER", "REASON", "OPENED", "UNTIL", "REVIEW BY", "REVIEWED BY"]
-    return Answer({"cases": found}, table(columns, rows, "no emergencies"))
+    return Answer({"cases": [fields for _, fields in found]}, table(columns, rows, "no emergencies"))
 
 
 def _case_row(session: Session, case: Emergency) -> list[object]:
@@ -279,15 +286,50 @@ def show(session: Session, thing: str, who: str | None) -> Answer:
     if thing.startswith(IdKind.ACCESS.letter):
         if who:
             raise usage_error("a permit has no text to decrypt", "leave --as out")
-        fields = session.node.get(f"/v1/accesses/{quote(find_id(session, IdKind.ACCESS, thing))}", Json)
-        return Answer(fields, _facts(session, fields))
-    found = find_id(session, IdKind.CASE, thing)
-    fields = session.node.get(f"/v1/cases/{quote(found)}", Json)
+        permit, fields = ask(session, PERMIT, OnePermit(find_id(session, IdKind.ACCESS, thing)))
+        reader = actor(session.wallet, permit.requester, permit.actor_name, permit.actor_role)
+        text = _facts(session, fields | {"requester": reader})
+        return Answer(fields, text).summarised(lambda: _permit_summary(session, permit, reader))
+    case, fields = ask(session, EMERGENCY, OneEmergency(find_id(session, IdKind.CASE, thing)))
     if who:
-        fields["words"] = _open_words(session, found, who)
-    note = "" if fields.get("words") or not fields.get("words_sealed") else _SEALED
-    consequences = _consequences(fields) if fields.get("status") == "open" and not who else ""
-    return Answer(fields, _facts(session, fields), "\n".join(filter(None, (note, consequences))))
+        case.words = fields["words"] = _open_words(session, from_hex(case.transaction).hex(), who)
+    note = "" if case.words or not case.words_sealed else _SEALED
+    consequences = _consequences(case) if case.status == "open" and not who else ""
+    opener = actor(session.wallet, case.practitioner, case.actor_name, case.actor_role)
+    text, notes = _facts(session, fields | {"practitioner": opener}), "\n".join(filter(None, (note, consequences)))
+    return Answer(fields, text, notes).summarised(lambda: _case_summary(session, case, opener))
+
+
+def _permit_summary(session: Session, permit: AccessPermit, reader: str) -> Summary:
+    record = f"{short(permit.record)} of {session.wallet.shown(permit.patient)}"
+    purpose = PURPOSES.get(permit.purpose, permit.purpose)
+    about = {
+        "state": permit.state,
+        "why": permit.why or None,
+        "permitted by": permit.consent or permit.case or permit.study or permit.ground or None,
+        "until": permit.until,
+        "custodian": permit.custodian,
+        "unreachable since": permit.unreachable_since or None,
+    }
+    sentence = f"{reader} ({permit.hospital or permit.member}) was permitted to read {record} for {purpose}."
+    return Summary(sentence, [short(permit.access), f"block {permit.height:,}"], facts(about.items()), None)
+
+
+def _case_summary(session: Session, case: Emergency, opener: str) -> Summary:
+    due = f"{'overdue since' if case.overdue else 'due by'} {when(case.review_by)}, from {listed(case.reviewers, 'or')}"
+    about = {
+        "reason": EMERGENCY_REASONS.get(case.reason, case.reason),
+        "words": case.words or None,
+        "agreed by": case.second and session.wallet.shown(case.second),
+        "categories": case.categories or None,
+        "reading": f"permitted until {when(case.until)}" if case.permits else "has ended",
+        "review": f"{case.status}, by {case.reviewer} on {when(case.reviewed)}" if case.reviewed else due,
+    }
+    sentence = (
+        f"{opener} ({case.hospital or case.member}) opened an emergency for {session.wallet.shown(case.patient)}."
+    )
+    mark = Mark.BAD if case.overdue or case.status == "unjustified" else None
+    return Summary(sentence, [short(case.case), when(case.time)], facts(about.items()), mark)
 
 
 def _facts(session: Session, fields: Json) -> str:
@@ -295,8 +337,6 @@ def _facts(session: Session, fields: Json) -> str:
     # The node names the actor's hospital first. People look for the permit or the emergency.
     names = sorted(fields, key=lambda name: name in ("hospital", "ask", "logged_in"))
     said = {name: fields[name] for name in names if name not in _SAID_IN_WORDS}
-    who = "practitioner" if "practitioner" in fields else "requester"
-    said[who] = actor(session.wallet, fields.get(who), fields.get("actor_name"), fields.get("actor_role"))
     return facts(session.wallet.named(said).items())
 
 
@@ -307,12 +347,11 @@ _SAID_IN_WORDS = (
 _SEALED = "these keys do not open its words: they are for the patient (--as) and the members that were informed"
 
 
-def _open_words(session: Session, case: str, who: str) -> str | None:
+def _open_words(session: Session, transaction: str, who: str) -> str | None:
     """Open an emergency's words with a person's key, from the receipt that proves who wrote them."""
     from caretrace.keys.encryption import Words, find_words
 
     key = session.key(who)
-    transaction = session.node.get(f"/v1/cases/{quote(case)}", OpenCase).transaction
     committed = await_commit(session, transaction, time.monotonic())
     event, arguments = committed.event(EmergencyOpened), committed.proven.transaction.arguments
     about = Words(session.genesis.chain_id, event.patient, event.practitioner)
@@ -326,12 +365,6 @@ def _open_words(session: Session, case: str, who: str) -> str | None:
 _SECOND_LIFETIME_S = 3600
 
 
-class _Speaking(msgspec.Struct):
-    did: str
-    member: str
-    signing_key: Hex
-
-
 def _draft_for_second(session: Session, key: Key, second_name: str, arguments: Value, file: Path) -> Answer:
     """Sign an emergency as the first of two, and write it to a file for the second; nothing is sent.
 
@@ -339,13 +372,13 @@ def _draft_for_second(session: Session, key: Key, second_name: str, arguments: V
         CareTraceError: the ledger does not know the second signer, or the file exists.
     """
     did = find_did(session, second_name)
-    other = session.node.get(f"/v1/people/{quote(did)}", _Speaking)
+    other = person_of(session, did)
     payer = session.member_of(encode_did(key.did))
     if other.member == payer:
         detail = f"{second_name} belongs to {payer} too"
         hint = "name a physician, nurse, midwife or paramedic of another member"
         raise CareTraceError("emergency.second_not_independent", detail, field="second", hint=hint)
-    signers = [key.signing_key, bytes.fromhex(other.signing_key)]
+    signers = [key.signing_key, from_hex(other.signing_key)]
     body = make_body(session, payer, signers, "access.emergency", arguments, _SECOND_LIFETIME_S)
     signature = sign_body(body, session.open(key)["signing"])
     write_draft(file, body, signature)
@@ -383,7 +416,7 @@ def second(session: Session, file: Path, who: str | None, yes: bool) -> Answer:
 def _ask_second(session: Session, call: Transaction) -> None:
     arguments: OpenEmergency = call.arguments
     # People who have replaced their key sign with another key than the one in their DID.
-    first = session.node.get(f"/v1/people/{quote(encode_did(call.body.signers[0]))}", _Speaking)
+    first = person_of(session, encode_did(call.body.signers[0]))
     told = {
         "patient": session.wallet.shown(encode_did(arguments.patient)),
         "practitioner": session.wallet.shown(first.did),
@@ -407,14 +440,14 @@ def vouch(session: Session, number: tuple[str, ...], who: str | None, yes: bool)
     """
     require_protocol(session, DECLARED[Vouch].since)
     key, digits = session.only_key(who), "".join(filter(str.isalnum, "".join(number))) or "-"
-    refused = session.node.get(f"/v1/refused-emergencies/{quote(digits)}", Json)
-    patient, practitioner, reason = (part_of(refused, name, str) for name in ("patient", "practitioner", "reason"))
+    refused, fields = ask(session, REFUSED_EMERGENCY, OneRefusal(digits))
+    patient, practitioner, reason = refused.patient, refused.practitioner, refused.reason
     told = {
         "patient": session.wallet.shown(patient),
-        "practitioner": actor_of(session.wallet, refused),
-        "member": refused.get("hospital") or refused.get("member"),
+        "practitioner": actor_of(session.wallet, fields),
+        "member": refused.hospital or refused.member,
         "reason": f"{reason}, {EMERGENCY_REASONS.get(reason, 'unknown')}",
-        "refused": refused.get("why"),
+        "refused": refused.why,
     }
     if not yes:
         confirm_second(told, "Agree to this emergency")

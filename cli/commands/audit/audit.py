@@ -14,13 +14,15 @@ from urllib.parse import quote
 import click
 import msgspec
 
+from caretrace.answers.emergency import Emergency
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
-from caretrace.client.lookup import find_did, find_id
+from caretrace.client.lookup import entries_of, find_did, find_id
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339, show_time
 from caretrace.client.trail import Query, TrailPage, VerifiedTrail, between, prove_trail, trail_pages, whole_trail
+from caretrace.operations.emergency import EMERGENCIES, EmergenciesQuestion
 from caretrace.protocol.block import Event
 from caretrace.protocol.codes import CATEGORIES, PURPOSES
 from caretrace.protocol.ids import IdKind
@@ -29,7 +31,7 @@ from caretrace.protocol.transaction import METHODS
 from cli.command import Answer, Noun
 from cli.layout import short, table, to_the_second
 from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zone_title
-from cli.lookup import actor
+from cli.lookup import actor, member_named, person_of
 from cli.options import any_case, concerned, reading
 from cli.own_log import AccessHistory, answer_list, show_list, show_repeats
 from cli.times import SINCE, UP_TO
@@ -38,9 +40,11 @@ from cli.trail_forms import (
     OF_FINDINGS,
     OF_PATIENT,
     OF_PRACTITIONER,
+    ShownLine,
     as_csv,
     as_spreadsheet,
     form,
+    line_in,
     period,
     settle,
     trail_answer,
@@ -159,17 +163,19 @@ def patient(session: Session, who: str, form: str, without: frozenset[str], **fl
 def _with_successions(session: Session, shown: Answer, did: str) -> Answer:
     """Add who has taken over from the patient's hospitals, or wants to. One vote cannot write into every trail."""
     try:
-        found = session.node.get(f"/v1/people/{quote(did)}", Json).get("successions") or []
+        found = person_of(session, did).successions or []
     except CareTraceError as error:
         if error.code != "identity.unknown":
             raise
         return shown
     lines = [
-        _SUCCESSIONS[each["status"]].format_map(each) + (_EXCLUSION_STAYS.format_map(each) if each["excluded"] else "")
+        (_SUCCESSIONS[each.status] + _EXCLUSION_STAYS * each.excluded).format(
+            member=each.member, successor=each.successor, time=each.time
+        )
         for each in found
     ]
     text = "\n\n".join(filter(None, ("\n".join(lines), shown.text)))
-    return replace(shown, fields=shown.fields | {"successions": found}, text=text)
+    return replace(shown, fields=shown.fields | {"successions": msgspec.to_builtins(found)}, text=text)
 
 
 def _with_looks(
@@ -228,7 +234,7 @@ def _trail_answer(
     session: Session, path: str, query: Query, form: str, without: frozenset[str], columns: tuple[str, ...]
 ) -> Answer:
     found = whole_trail(session, path, **query)
-    found.entries = [line for line in found.entries if line.get("action") not in without]
+    found.entries = [line for line in found.entries if line_in(line).action not in without]
     fields = msgspec.structs.asdict(found)
     del fields["next"]
     if not found.withheld:
@@ -263,10 +269,11 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
     query, member = between(**bounds), name or session.status.member
     entries = list(_open_emergencies(session, member))
     found = whole_trail(session, "/v1/audit/network", member=member, **query)
-    names = {member, *session.node.get(f"/v1/members/{quote(member, safe='')}", Json).get("predecessors", ())}
+    names = {member, *member_named(session, member).predecessors}
+    lines = [(line_in(each), each) for each in found.entries]
     for finding in ("not-served", "refused", "read-elsewhere", "read-here", "read-own"):
         entries += [
-            {"finding": finding, **line} for line in found.entries if _of_member(line, names, found.time) == finding
+            {"finding": finding, **each} for line, each in lines if _of_member(line, names, found.time) == finding
         ]
     counts = Counter(str(line["finding"]) for line in entries)
     fields = {
@@ -274,7 +281,7 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
         "height": found.height,
         "time": found.time,
         "counts": counts,
-        "emergencies_opened": _by_person(filter(_is_opening, found.entries)),
+        "emergencies_opened": _by_person(line for line, _ in lines if _is_opening(line)),
         "entries": entries,
     }
     return _findings_answer(session, fields, form, "nothing needs attention")
@@ -282,40 +289,46 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
 
 def _open_emergencies(session: Session, member: str) -> Iterator[Json]:
     """Yield the open emergencies that a member was informed of, first those that it must review itself."""
-    cases = session.node.entries("/v1/cases", "cases", member=member, open="true")
-    for case in sorted(cases, key=lambda case: (member not in case["reviewers"], case["review_by"])):
-        finding = "review-due" if member in case["reviewers"] else "emergency-open"
+    cases = entries_of(session, EMERGENCIES, EmergenciesQuestion(member=member, open=True), Emergency)
+    for case, fields in sorted(cases, key=lambda each: (member not in each[0].reviewers, each[0].review_by)):
+        finding = "review-due" if member in case.reviewers else "emergency-open"
         kept = ("time", "height", "transaction", "member", "patient", "case", "reason", "review_by", "overdue")
-        line = {name: case[name] for name in kept} | {name: case.get(name) for name in NAMED}
-        yield {"finding": finding, "actor": case["practitioner"], "action": "emergency", "outcome": "ok", **line}
+        line = {name: fields.get(name) for name in (*kept, *NAMED)}
+        yield {"finding": finding, "actor": case.practitioner, "action": "emergency", "outcome": "ok", **line}
 
 
-def _is_opening(line: Json) -> bool:
-    return (line["action"], line["outcome"]) == ("emergency", "ok")
+def _is_opening(line: ShownLine) -> bool:
+    return (line.action, line.outcome) == ("emergency", "ok")
 
 
-def _by_person(openings: Iterable[Json]) -> list[Json]:
+def _by_person(openings: Iterable[ShownLine]) -> list[Json]:
     """Count emergencies by the person who opened them, the highest number first."""
     found: dict[str, Json] = {}
     for line in openings:
-        who = {name: line.get(name) for name in ("actor", "actor_name", "actor_role", "member", "hospital")}
-        found.setdefault(line["actor"], who | {"count": 0})["count"] += 1
+        who: Json = {
+            "actor": line.actor,
+            "actor_name": line.actor_name or None,
+            "actor_role": line.actor_role or None,
+            "member": line.member,
+            "hospital": line.hospital or None,
+        }
+        found.setdefault(line.actor, who | {"count": 0})["count"] += 1
     return sorted(found.values(), key=lambda each: -each["count"])
 
 
-def _of_member(line: Json, names: set[str], now: str) -> str | None:
-    if line["outcome"] != "ok":
+def _of_member(line: ShownLine, names: set[str], now: str) -> str | None:
+    if line.outcome != "ok":
         return "refused"
-    if line["action"] not in ("read", "hold-record"):
+    if line.action not in ("read", "hold-record"):
         return None
-    if line["action"] == "read" and not line["served"]:
-        return "not-served" if line["until"] < now else None
-    if line["member"] not in names:
+    if line.action == "read" and not line.served:
+        return "not-served" if line.until and line.until < now else None
+    if line.member not in names:
         return "read-here"
-    if line["custodian"] not in names:
+    if line.custodian not in names:
         return "read-elsewhere"
     # Patients who read their own records are none of the hospital's people.
-    return "read-own" if line["action"] == "read" and line["actor"] != line["patient"] else None
+    return "read-own" if line.action == "read" and line.actor != line.patient else None
 
 
 @audit.command(
@@ -336,17 +349,18 @@ def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int 
     """
     query, counts = between(**bounds), Counter[tuple[str, str]]()
     entries: list[Json] = []
-    openings: list[Json] = []
+    openings: list[ShownLine] = []
     fields: Json = {}
     for page in trail_pages(session, "/v1/audit/network", **query):
         fields = {"height": page.height, "time": page.time}
-        for line in page.entries:
-            counts[line["action"], line["code"]] += 1
+        for each in page.entries:
+            line = line_in(each)
+            counts[line.action, line.code] += 1
             if _is_opening(line):
                 openings.append(line)
             finding = _irregularity(line, page.time)
             if finding or is_whole:
-                entries.append({"finding": finding, **line})
+                entries.append({"finding": finding, **each})
     kinds = [{"action": action, "code": code, "count": count} for (action, code), count in sorted(counts.items())]
     findings = Counter(str(line["finding"]) for line in entries if line["finding"])
     fields |= {
@@ -358,17 +372,17 @@ def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int 
     return _findings_answer(session, fields, form, "no irregularities" if counts else "no activity in this period")
 
 
-def _irregularity(line: Json, now: str) -> str | None:
+def _irregularity(line: ShownLine, now: str) -> str | None:
     """Return what is wrong with a line, judged at the ledger's time ``now``."""
-    if line["outcome"] != "ok":
+    if line.outcome != "ok":
         return None
-    if line["action"] == "read" and line["until"] < now:
-        return "not-served" if not line["served"] else None if line["received"] else "not-received"
-    if line["action"] == "emergency" and line["review_by"] < (line["reviewed"] or now):
+    if line.action == "read" and line.until and line.until < now:
+        return "not-served" if not line.served else None if line.received else "not-received"
+    if line.action == "emergency" and line.review_by and line.review_by < (line.reviewed or now):
         return "overdue"
-    if line.get("verdict") == "unjustified":
+    if line.verdict == "unjustified":
         return "unjustified"
-    return "equivocation" if line.get("equivocator") else None
+    return "equivocation" if line.equivocator else None
 
 
 def _findings_answer(session: Session, fields: Json, form: str, empty: str) -> Answer:
@@ -463,17 +477,15 @@ def disclosures(
     did, from_s = find_did(session, who), _six_years_ago() if from_s is None else from_s
     period, found = between(from_s, until_s), _trail_since(session, did, from_s)
     since, until = str(period["from"]), str(period["to"] or found.time)
-    unjustified = {line["case"] for line in found.entries if line.get("verdict") == "unjustified"}
+    lines = [line_in(name_export(each, did)) for each in found.entries]
+    unjustified = {line.case for line in lines if line.case and line.verdict == "unjustified"}
     served = {
-        (line["served_transaction"], line["record"]): line
-        for line in (_handed_over(name_export(each, did)) for each in found.entries)
-        if line["action"] == "read"
-        and line["served"]
-        and since <= line["served_time"] <= until
-        and (by is None or line["custodian"] in (None, by))
+        (line.served_transaction, line.record): line
+        for line in filter(None, map(_handed_over, lines))
+        if since <= (line.served_time or "") <= until and (by is None or line.custodian in (None, by))
     }
     why = {read: _exemption(line, unjustified, is_authorised=is_authorised) for read, line in served.items()}
-    addresses = {member: _address(session, member) for member in {str(line["member"]) for line in served.values()}}
+    addresses = {member: _address(session, member) for member in {line.member for line in served.values()}}
     listed = [
         _disclosure(session, line, addresses) | ({"excluded": why[read]} if is_whole else {})
         for read, line in served.items()
@@ -488,8 +500,8 @@ def disclosures(
     settle(form)
     note = "" if is_whole else "\n".join(f"{each['count']} left out, {each['rule']}" for each in excluded)
     if form == "fhir":
-        lines = [served[each["transaction"], each["record"]] for each in listed]
-        return Answer(fields, json.dumps(bundle(lines, session.genesis, session.members(), are_disclosures=True)), note)
+        reads = [_as_read(served[each["transaction"], each["record"]]) for each in listed]
+        return Answer(fields, json.dumps(bundle(reads, session.genesis, session.members(), are_disclosures=True)), note)
     rows = with_local_times(listed, zone := hospital_zone(session))
     if form == "excel":
         return Answer(fields, note=note, data=as_spreadsheet(rows, _DISCLOSURE_FIELDS))
@@ -518,63 +530,67 @@ def _trail_since(session: Session, did: str, from_s: int) -> TrailPage:
     return whole_trail(session, path, **between(from_s, None))  # The node has removed the blocks before it.
 
 
-def _handed_over(line: Json) -> Json:
-    """Show a copy at another member like a reading, for treatment as the consent says.
+def _handed_over(line: ShownLine) -> ShownLine | None:
+    """Return a line if it has handed data over. A copy at another member is for treatment, as the consent says.
 
     An export counts too. The ledger does not say which custodians gave something, so it is listed for each.
     """
-    if line["action"] not in ("hold-record", EXPORT_ACTION) or line["outcome"] != "ok":
-        return line
-    served = {"served": True, "served_time": line["time"], "served_transaction": line["transaction"]}
-    kind = {"is_export": True} if line["action"] == EXPORT_ACTION else {"purpose": "TREAT", "is_copy": True}
-    return line | served | {"action": "read"} | kind
+    if line.action not in ("hold-record", EXPORT_ACTION) or line.outcome != "ok":
+        return line if line.action == "read" and line.served else None
+    purpose = line.purpose if line.action == EXPORT_ACTION else "TREAT"
+    return msgspec.structs.replace(
+        line, served=True, served_time=line.time, served_transaction=line.transaction, purpose=purpose
+    )
 
 
-def _exemption(line: Json, unjustified: set[str], *, is_authorised: bool) -> str | None:
+def _as_read(line: ShownLine) -> Json:
+    return {**msgspec.to_builtins(line), "action": "read"}
+
+
+def _exemption(line: ShownLine, unjustified: set[str], *, is_authorised: bool) -> str | None:
     """Return the rule that exempts a reading, if there is one."""
-    if line["actor"] == line["patient"] or "for" in line:
+    if line.actor == line.patient or line.for_:
         return "individual"
-    if line["member"] == line["custodian"]:
+    if line.member == line.custodian:
         return "same-member"
-    if line.get("case") in unjustified:
+    if line.case in unjustified:
         return None
-    if line.get("is_copy"):
+    if line.action == "hold-record":
         # A copy for possible later treatments has served none yet, so it is listed to be safe.
         return "authorised" if is_authorised else None
-    if line["purpose"] in _CARE:
+    if line.purpose in _CARE:
         return "care"
-    if line["purpose"] == "HDIRECT":
+    if line.purpose == "HDIRECT":
         return "directory"
-    return "authorised" if is_authorised and line["consent"] else None
+    return "authorised" if is_authorised and line.consent else None
 
 
-def _disclosure(session: Session, line: Json, addresses: Mapping[str, str]) -> Json:
-    category = CATEGORIES.get(str(line["category"]))
-    what = category.display if category else line["category"]
-    if line.get("is_export"):
-        what = f"records without name or numbers for the study {short(line['study'])}, if its criteria were met"
-    who = actor(session.wallet, line["actor"], line.get("actor_name"), line.get("actor_role"))
+def _disclosure(session: Session, line: ShownLine, addresses: Mapping[str, str]) -> Json:
+    category = CATEGORIES.get(str(line.category))
+    what = category.display if category else line.category
+    if line.action == EXPORT_ACTION:
+        what = f"records without name or numbers for the study {short(line.study)}, if its criteria were met"
+    who = actor(session.wallet, line.actor, line.actor_name, line.actor_role)
     return {
-        "date": line["served_time"],
-        "recipient": ", ".join(dict.fromkeys([who, line.get("hospital") or line["member"]])),
-        "address": addresses[line["member"]],
-        "what": f"{what}, a copy to keep" if line.get("is_copy") else what,
-        "purpose": PURPOSES.get(line["purpose"], line["purpose"]),
+        "date": line.served_time,
+        "recipient": ", ".join(dict.fromkeys([who, line.hospital or line.member])),
+        "address": addresses[line.member],
+        "what": f"{what}, a copy to keep" if line.action == "hold-record" else what,
+        "purpose": PURPOSES.get(line.purpose or "", line.purpose),
         "count": 1,
-        "last": line["served_time"],
-        "transaction": line["served_transaction"],
-        "requester": line["actor"],
-        "member": line["member"],
-        "custodian": line["custodian"],
-        "record": line["record"],
-        "purpose_code": line["purpose"],
+        "last": line.served_time,
+        "transaction": line.served_transaction,
+        "requester": line.actor,
+        "member": line.member,
+        "custodian": line.custodian,
+        "record": line.record,
+        "purpose_code": line.purpose,
     }
 
 
 def _address(session: Session, member: str) -> str:
     """Return a member's address: that of its node, because the ledger has no postal address."""
-    known: list[Any] = session.node.get(f"/v1/members/{quote(member)}", Json).get("addresses") or []
-    return " ".join(map(str, known))
+    return " ".join(member_named(session, member).addresses)
 
 
 def _folded_disclosures(listed: list[Json]) -> Iterator[Json]:
@@ -619,7 +635,7 @@ def _proved_trail(session: Session, did: str, query: Query, form: str, without: 
     trail = prove_trail(session, did, query)
     trails, gaps, lines, is_proved = trail.parts, trail.gaps, trail.entries, trail.is_proved
     fields: Json = {
-        "entries": [line for line in lines if line["action"] not in without],
+        "entries": [line for line in lines if line_in(line).action not in without],
         "height": trail.height,
         "time": show_time(trail.until),
         "complete": trail.is_complete,

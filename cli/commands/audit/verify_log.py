@@ -2,8 +2,9 @@
 
 import click
 
+from caretrace.answers.ledger import AccessLogReport, StoppedJob
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, part_of, report_of
+from caretrace.client.http import as_answer, report_of
 from caretrace.client.session import Session
 from cli.command import Answer, Verb
 from cli.layout import facts, table
@@ -19,15 +20,16 @@ def verify_log(session: Session) -> Answer:
     """
     report = report_of(session.node, "/v1/log/verify", "checked", "seals")
     if "stopped" in report:
-        raise CareTraceError("log.failed", str(report["stopped"]), hint="see docs/operating/repair.md")
-    changed, lost = part_of(report, "changed", list[Json]), part_of(report, "lost_seals", list[tuple[int, int]])
+        raise CareTraceError("log.failed", as_answer(report, StoppedJob).stopped, hint="see docs/operating/repair.md")
+    found = as_answer(report, AccessLogReport)
+    changed, lost = found.changed, found.lost_seals
     shown = {
-        "seals checked": report.get("seals"),
-        "lines that match": report.get("lines"),
-        "lines of forgotten patients, not checked": report.get("forgotten") or None,
+        "seals checked": found.seals,
+        "lines that match": found.lines,
+        "lines of forgotten patients, not checked": found.forgotten or None,
         "seals lost, such as by a restore": [f"{first} to {last}" for first, last in lost] or None,
     }
-    rows = [[each.get("seal"), each.get("why")] for each in changed]
-    empty = "No change was found." if report.get("seals") else "Nothing was checked: seals need protocol version 3."
+    rows = [[each.seal, each.why] for each in changed]
+    empty = "No change was found." if found.seals else "Nothing was checked: seals need protocol version 3."
     text = f"{facts(shown.items())}\n\n{table(['SEAL', 'WHAT DIFFERS'], rows, empty)}"
     return Answer(report, text, exit_code=Exit.UNVERIFIED if changed else Exit.OK)

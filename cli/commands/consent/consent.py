@@ -279,12 +279,13 @@ def check(
     if who:
         question["as"] = find_did(session, who)
     fields, note = decide_check(session, session.node.post("/v1/consents/check", question, Json), question)
+    decided = as_answer(fields, answers.ReadCheck)
     text = {name: value for name, value in fields.items() if name != "may_refuse"}
-    if who and text.get("code") == "consent.denied":
-        text["hint"] = _advice(fields)
+    if who and decided.code == "consent.denied":
+        text["hint"] = _advice(decided)
 
     def summary() -> Summary:
-        is_permitted = as_answer(fields, answers.ReadCheck).decision == "permit"
+        is_permitted = decided.decision == "permit"
         reader, why = (
             session.wallet.shown(question["requester"]),
             PURPOSES.get(question.get("purpose", ""), "the study"),
@@ -297,12 +298,12 @@ def check(
         )
         return Summary(sentence, body=body, mark=Mark.GOOD if is_permitted else Mark.BAD)
 
-    return Answer(fields, facts(text.items()), note or may_refuse(fields.get("may_refuse"))).summarised(summary)
+    return Answer(fields, facts(text.items()), note or may_refuse(decided.may_refuse or [])).summarised(summary)
 
 
-def _advice(decided: Json) -> str:
+def _advice(decided: answers.ReadCheck) -> str:
     """Tell a patient how to permit what was refused; only patients see the reason."""
-    consent = str(decided.get("consent") or "")
+    consent = decided.consent or ""
     if consent.startswith(IdKind.EXCLUSION.prefix):
         return f"to permit it, end this exclusion: caretrace consent end-exclusion {consent}"
     return "to permit it, grant a consent that covers it: caretrace consent grant"

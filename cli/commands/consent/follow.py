@@ -1,8 +1,7 @@
 """``caretrace consent follow``: lets a patient's consents follow a practitioner to another hospital."""
 
-from urllib.parse import quote
-
 import click
+import msgspec
 
 from caretrace.client.lookup import find_acting, find_did
 from caretrace.client.session import Session
@@ -11,8 +10,9 @@ from caretrace.protocol.people import (
     Follow,
 )
 from cli.command import Answer, Verb
-from cli.commands.patient.patient import MovedPerson, patient_option, signer_option
+from cli.commands.patient.patient import patient_option, signer_option
 from cli.layout import table
+from cli.lookup import person_of
 from cli.options import writing
 from cli.writing import write
 
@@ -34,14 +34,11 @@ def follow(session: Session, practitioner: str | None, who: str | None, signer: 
     """
     key, patient, named = find_acting(session, who, signer)
     if practitioner is None:
-        waiting = session.node.get(f"/v1/people/{quote(patient)}", MovedPerson).moved_practitioners
-        rows = [
-            [session.wallet.shown(str(each["practitioner"])), each["before"], each["member"], each["time"]]
-            for each in waiting
-        ]
+        waiting = person_of(session, patient).moved_practitioners or []
+        rows = [[session.wallet.shown(each.practitioner), each.before, each.member, each.time] for each in waiting]
         text = table(["PRACTITIONER", "WAS AT", "IS AT", "SINCE"], rows, "nobody waits for an answer")
-        return Answer({"patient": patient, "moved_practitioners": waiting}, text)
+        return Answer({"patient": patient, "moved_practitioners": msgspec.to_builtins(waiting)}, text)
     did = find_did(session, practitioner)
-    member = session.node.get(f"/v1/people/{quote(did)}", MovedPerson).member
+    member = person_of(session, did).member
     call = Follow(parse_did(did), member, named)
     return write(session, key, "consent.follow", call, lambda _: {"practitioner": did, "member": member})

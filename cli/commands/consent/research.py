@@ -5,8 +5,9 @@ import time
 
 import click
 
+from caretrace.answers.study import PatientResearch, SealedChoices, Study
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, part_of
+from caretrace.client.http import Json, as_answer
 from caretrace.client.lookup import find_did, find_id
 from caretrace.client.provisions import category
 from caretrace.client.receipts import Receipt
@@ -32,6 +33,7 @@ from cli.commands.study.study import (
 )
 from cli.commands.study.terms import duo_options, duo_term, mondo_term
 from cli.layout import facts, printable, table
+from cli.lookup import current_members
 from cli.options import OnePerson, any_case, concerned, restricting, signing, writing
 from cli.sealed_research import (
     closed_note,
@@ -133,7 +135,7 @@ def _check_rule(session: Session, rule: ResearchRule) -> None:
 
     if fault := find_fault(rule, "rule."):
         raise refuse(fault.code, fault.field, fault.facts)
-    members = [each.get("name") for each in session.members()] if rule.members else []
+    members = [each.name for each in current_members(session)] if rule.members else []
     for position, name in enumerate(rule.members):
         if name not in members:
             raise refuse("member.unknown", f"rule.members[{position}]")
@@ -144,7 +146,7 @@ def _check_rule(session: Session, rule: ResearchRule) -> None:
 def _studies_joined(session: Session, key: Key) -> list[str]:
     """Return the open studies that a patient takes part in."""
     session.open(key)
-    return [part_of(each, "study", str) for each in part_of(research_of(session, key.did), "studies", list[Json])]
+    return [each.study for each in as_answer(research_of(session, key.did), PatientResearch).studies]
 
 
 def _followed(committed: Receipt) -> dict[str, object]:
@@ -192,47 +194,53 @@ def end_rule(session: Session, patient: str | None, who: str | None) -> Answer:
 def show_rule(session: Session, who: str) -> Answer:
     """Show a patient's research rule, and the open studies that it has led to: what they are about, and whom to ask."""
     fields = research_of(session, parse_did(find_did(session, who)))
-    rule, studies = fields.get("rule"), part_of(fields, "studies", list[Json])
+    found = as_answer(fields, PatientResearch)
+    rule, studies, sealed = found.rule, found.studies, found.sealed
     # Fetch all studies. Asking for the patient's own would tell the node what a sealed rule hides from it.
-    known = {each.get("study"): each for each in all_studies(session)} if rule or studies else {}
-    studies = [each | {"about": _about_study(known.get(each.get("study"), {}))} for each in studies]
-    fields |= {"studies": studies}
-    about = "".join(f"\n\n{facts({'study': each.get('study'), **each['about']}.items())}" for each in studies)
+    known = {each.study: each for each, _ in all_studies(session)} if rule or studies else {}
+    described = [_about_study(known[each.study]) if each.study in known else {} for each in studies]
+    fields |= {"studies": [each | {"about": its} for each, its in zip(fields["studies"], described, strict=True)]}
+    about = "".join(
+        f"\n\n{facts({'study': each.study, **its}.items())}" for each, its in zip(studies, described, strict=True)
+    )
     columns = ["STUDY", "VERSION", "BECAUSE THE RULE PERMITS"]
-    rows = [
-        [each.get("study"), each.get("version"), part_of(part_of(each, "reason", Json), "permission", str)]
-        for each in studies
-    ]
-    text = facts(rule.items()) if isinstance(rule, dict) else "no research rule"
-    if not fields.get("sealed"):
+    rows: list[list[object]] = [[each.study, each.version, each.reason and each.reason.permission] for each in studies]
+    text = facts(fields["rule"].items()) if rule else "no research rule"
+    if not sealed:
         return Answer(fields, f"{text}\n\n{table(columns, rows, 'takes part in no open study')}{about}")
     # With a sealed rule, the trail has no lines for these times, and does not name the study of a withdrawal.
-    sealed = part_of(fields, "sealed", Json)
-    rows = [[*row, each.get("time"), each.get("pulled")] for row, each in zip(rows, studies, strict=True)]
-    empty = "takes part in no open study" if sealed.get("opened") else "cannot tell the studies"
-    left = [[each.get("study"), each.get("time")] for each in part_of(sealed, "withdrawals", list[Json])]
+    rows = [[*row, each.time, each.pulled] for row, each in zip(rows, studies, strict=True)]
+    empty = "takes part in no open study" if sealed.opened else "cannot tell the studies"
+    left = [[each.study, each.time] for each in sealed.withdrawals]
     parts = [text, table([*columns, "SINCE", "LAST PULLED"], rows, empty), table(["WITHDRAWN FROM", "TIME"], left, "")]
     return Answer(
         fields,
         "\n\n".join(filter(None, parts)) + about,
-        _rule_note(sealed, part_of(fields, "wrongly_matched", list[str])),
+        _rule_note(sealed, found.wrongly_matched or [], is_checked=bool(fields["sealed"].get("checked"))),
     )
 
 
-def _about_study(study: Json) -> Json:
+def _about_study(study: Study) -> Json:
     """Return what a participant wants to know of a study."""
-    hospital = study.get("hospital") or study.get("member")
-    shown = {name: study.get(name) or None for name in ("title", "summary", "terms", "diseases", "categories", "end")}
-    return shown | {"hospital": hospital, "contact": study.get("contact") or f"{hospital} has named nobody; ask it"}
+    hospital = study.hospital or study.member
+    shown = {
+        "title": study.title or None,
+        "summary": study.summary or None,
+        "terms": study.terms or None,
+        "diseases": study.diseases or None,
+        "categories": study.categories or None,
+        "end": study.end,
+    }
+    return shown | {"hospital": hospital, "contact": study.contact or f"{hospital} has named nobody; ask it"}
 
 
-def _rule_note(sealed: Json, wrong: list[str]) -> str:
-    member = part_of(sealed, "member", str)
+def _rule_note(sealed: SealedChoices, wrong: list[str], *, is_checked: bool) -> str:
+    member = sealed.member
     if wrong:
         return (
             f"{member} let {', '.join(wrong)} read your records, although you did not permit it. "
             "Stop this with: caretrace study withdraw. Then tell an ethics board."
         )
-    if not sealed.get("opened"):
+    if not sealed.opened:
         return closed_note(member)
-    return "" if sealed.get("checked") else f"This is what {member} says. Checking it requires the key of the patient."
+    return "" if is_checked else f"This is what {member} says. Checking it requires the key of the patient."

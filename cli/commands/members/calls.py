@@ -8,13 +8,14 @@ from functools import wraps
 from itertools import combinations
 from pathlib import Path
 from typing import Annotated, Any
-from urllib.parse import quote
 
 import click
 import msgspec
 
+from caretrace.answers.members import Member, NextOfficers
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Hex, Json, part_of
+from caretrace.client.http import Hex, from_hex
+from caretrace.client.lookup import ask
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import LIFETIME_S, make_body, send
 from caretrace.client.session import Session
@@ -22,6 +23,8 @@ from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key, organisation_key
 from caretrace.keys.did import encode_did
 from caretrace.keys.private_file import write_private
+from caretrace.operations.ledger import BLOCK, OneBlock
+from caretrace.operations.members import PROPOSAL, OneProposal
 from caretrace.protocol.codec import DecodeError, Value, encode
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
@@ -64,6 +67,7 @@ from caretrace.protocol.transaction import (
 )
 from cli.command import Answer, read_text
 from cli.layout import facts
+from cli.lookup import current_members, member_named
 from cli.options import FILE, writing
 from cli.passphrases import Passphrases
 from cli.writing import AnswerFields, answer
@@ -322,44 +326,17 @@ key_option = click.option("--key", "key_file", metavar="FILE", type=FILE, help="
 out_option = click.option("--out", metavar="FILE", type=FILE, help="Write the call to a file that the officers sign.")
 
 
-class _Officers(msgspec.Struct):
-    keys: list[Hex]
-    needed: int
-    from_time: str = msgspec.field(default="", name="from")
-
-    def officers(self) -> Officers:
-        return Officers(tuple(map(bytes.fromhex, self.keys)), self.needed)
+def pending_officers(member: Member) -> NextOfficers | None:
+    """Return the officers who are appointed, and do not sign yet."""
+    appointed = member.next_officers
+    return appointed if appointed and rfc3339(int(time.time() * 1000)) < appointed.from_ else None
 
 
-class MemberOfficers(msgspec.Struct):
-    """Who signs for a member, as a node shows it. Older nodes only show the organisation key."""
-
-    name: str
-    organisation_key: Hex
-    officers: _Officers | None = None
-    next_officers: _Officers | None = None
-
-    @property
-    def pending(self) -> _Officers | None:
-        """The officers that the members have appointed, until their time has come."""
-        appointed = self.next_officers
-        return appointed if appointed and rfc3339(int(time.time() * 1000)) < appointed.from_time else None
-
-    @property
-    def current(self) -> Officers:
-        """The officers who sign now."""
-        due = None if self.pending else self.next_officers
-        return (due or self.officers or _Officers([self.organisation_key], 1)).officers()
-
-
-def officers_in(member: Json) -> MemberOfficers:
-    """Return who signs for a member in a node's list."""
-    return part_of({"member": member}, "member", MemberOfficers)
-
-
-def officers_of(session: Session, name: str) -> MemberOfficers:
-    """Ask the node who signs for a member."""
-    return session.node.get(f"/v1/members/{quote(name, safe='')}", MemberOfficers)
+def officers_of(member: Member) -> Officers:
+    """Return who signs for a member now. Older nodes only show the organisation key."""
+    named = (None if pending_officers(member) else member.next_officers) or member.officers
+    keys, needed = (named.keys, named.needed) if named else ([member.organisation_key], 1)
+    return Officers(tuple(map(from_hex, keys)), needed)
 
 
 @dataclass(frozen=True)
@@ -370,20 +347,20 @@ class Signer:
     out: Path | None
     passphrases: Passphrases | None = None
 
-    def member(self, session: Session) -> MemberOfficers:
+    def member(self, session: Session) -> Member:
         """Return the member for which the key signs; without a key, the node's member.
 
         Raises:
             CareTraceError: the key signs for no current member.
         """
         if self.key is None:
-            return officers_of(session, session.status.member)
-        key, members = self.key.did, [officers_in(each) for each in session.members()]
-        if found := next((each for each in members if key in each.current.keys), None):
+            return member_named(session, session.status.member)
+        key, members = self.key.did, current_members(session)
+        if found := next((each for each in members if key in officers_of(each).keys), None):
             return found
         for each in members:
-            if each.pending and key.hex() in each.pending.keys:
-                detail = f"{self.key.name} signs for {each.name} from {each.pending.from_time} on"
+            if (pending := pending_officers(each)) and key.hex() in pending.keys:
+                detail = f"{self.key.name} signs for {each.name} from {pending.from_} on"
                 raise CareTraceError("officers.not_yet", detail, exit_code=Exit.REFUSED, hint="wait until then")
         detail = f"{self.key.name} is not the organisation key of a current member, nor the key of an officer"
         raise CareTraceError("organisation_key.unknown", detail, hint="see who signs: caretrace members list")
@@ -414,16 +391,14 @@ def deciding_for_member(function: Callable[..., Any]) -> Callable[..., Any]:
     return key_option(out_option(writing(with_signer)))
 
 
-def write_for_organisation(
-    session: Session, signer: Signer, member: MemberOfficers, call: Value, made: AnswerFields
-) -> Answer:
+def write_for_organisation(session: Session, signer: Signer, member: Member, call: Value, made: AnswerFields) -> Answer:
     """Sign a member's call with the key, if there is one. Send it and return the answer, or write it to ``--out``.
 
     Raises:
         CareTraceError: as for ``write``, or more officers must sign.
         ReceiptError: as for ``write``.
     """
-    groups = _groups(member.current, call)
+    groups = _groups(officers_of(member), call)
     signer.require_enough(member.name, len(groups[0]))
     lifetime_s = LASTING_S if signer.out else LIFETIME_S
     first = BODY.decode(make_body(session, member.name, groups[0], DECLARED[type(call)].name, call, lifetime_s))
@@ -452,12 +427,12 @@ def _groups(current: Officers, call: Value) -> list[tuple[bytes, ...]]:
 
 def _proposing_call(session: Session, proposal: bytes) -> Transaction | None:
     """Return the call that made a proposal; None if this node does not have its block."""
-    height = part_of(session.node.get(f"/v1/proposals/{IdKind.PROPOSAL.id(proposal)}", Json), "height", int)
+    height = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(proposal)))[0].height
     # The file then says that it does not describe the proposal.
     with suppress(CareTraceError):
-        for each in part_of(session.node.get(f"/v1/blocks/{height}", Json), "transactions", list[Json]):
-            name = part_of(each, "transaction", Hex)
-            if derived_id(bytes.fromhex(name)) == proposal:
+        for each in ask(session, BLOCK, OneBlock(str(height)))[0].transactions or ():
+            name = each.transaction
+            if derived_id(from_hex(name)) == proposal:
                 return session.verify(session.node.get_bytes(f"/v1/transactions/{name}/receipt")).transaction
     return None
 

@@ -7,8 +7,9 @@ from pathlib import Path
 import click
 import msgspec
 
+from caretrace.answers.ledger import StateValue
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Hex, part_of
+from caretrace.client.http import from_hex
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.keyfile import KeyFile, load_key_file
@@ -34,6 +35,7 @@ from cli.home import (
     require_member_name,
 )
 from cli.layout import facts
+from cli.lookup import current_members
 from cli.options import FILE, any_case, signing
 from cli.passphrases import Passphrases
 from cli.service import home_and_service
@@ -41,12 +43,6 @@ from cli.session import home_of_node
 from cli.summary import Summary
 from node.config import load_config
 from node.proxy import proxy_of
-
-
-class _Head(msgspec.Struct):
-    header: Hex
-    result: Hex
-    certificate: Hex | None
 
 
 @click.command(
@@ -100,17 +96,10 @@ def _call(session: Session, invitation: Invitation, out: Path | None) -> Answer:
 
 
 def _invite_for(session: Session, keys: KeyFile, name: str) -> Invite:
-    contacts = [
-        Contact(
-            part_of(member, "name", str),
-            bytes.fromhex(part_of(member, "node_key", str)),
-            tuple(part_of(member, "addresses", list[str])),
-        )
-        for member in session.members()
-    ]
+    contacts = [Contact(each.name, from_hex(each.node_key), tuple(each.addresses)) for each in current_members(session)]
     # The proof of any key contains the newest certified block, so any key will do.
-    head = session.node.get("/v1/state/00", _Head, proof="true")
-    if head.certificate is None:
+    head = session.node.get("/v1/state/00", StateValue, proof="true")
+    if not (head.header and head.result and head.certificate):
         raise CareTraceError("invite.too_early", "the network has not committed a block yet", hint="try again later")
     made = Invite(
         version=INVITE_VERSION,
@@ -121,9 +110,9 @@ def _invite_for(session: Session, keys: KeyFile, name: str) -> Invite:
         genesis=session.node.get_bytes("/v1/genesis"),
         epochs=session.node.get_bytes("/v1/epochs"),
         members=tuple(contacts),
-        header=HEADER.decode(bytes.fromhex(head.header)),
-        result=RESULT.decode(bytes.fromhex(head.result)),
-        certificate=CERTIFICATE.decode(bytes.fromhex(head.certificate)),
+        header=HEADER.decode(from_hex(head.header)),
+        result=RESULT.decode(from_hex(head.result)),
+        certificate=CERTIFICATE.decode(from_hex(head.certificate)),
     )
     session.require_same_network()
     return made

@@ -14,14 +14,15 @@ from dataclasses import replace
 from itertools import islice
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 import click
 import msgspec
+from msgspec import UNSET
 
+from caretrace.answers.members import Member, Proposal, ProposedChange
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Hex, Json, part_of
-from caretrace.client.lookup import ask, find_id
+from caretrace.client.http import Hex, Json, as_answer, from_hex
+from caretrace.client.lookup import ask, entries_of, find_id
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import Programs
 from caretrace.client.session import Protocol, Session
@@ -30,7 +31,10 @@ from caretrace.client.wallet import organisation_key
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.keyfile import KeyFile, KeyFileMissingError, create_key_file, load_key_file, new_secrets
 from caretrace.keys.private_file import write_private
-from caretrace.operations.members import MEMBER, OneMember
+from caretrace.operations.ledger import TRANSACTION, OneTransaction
+from caretrace.operations.members import MEMBER, PROPOSAL, PROPOSALS, OneMember, OneProposal
+from caretrace.operations.node import STATUS
+from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.block import majority, quorum
 from caretrace.protocol.codec import Value
 from caretrace.protocol.epochs import EPOCHS_BYTES_MAX, EpochError, load_epochs
@@ -75,15 +79,15 @@ from cli.commands.members.calls import (
     file_answer,
     key_option,
     load_officer_file,
-    officers_in,
     officers_of,
     out_option,
+    pending_officers,
     send_signed,
     write_for_organisation,
 )
 from cli.home import appoint, as_owner, home_option, listening_at, load_card, load_genesis, move_card, running_pid
 from cli.layout import facts, printable, short, table
-from cli.lookup import find_evidence
+from cli.lookup import find_evidence, member_named
 from cli.options import FILE, FOLDER, INPUT, allow_fewer, any_case, passphrase, reading, signing, writing
 from cli.passphrases import Passphrases
 from cli.session import home_of_node
@@ -130,58 +134,50 @@ def members() -> None:
 @reading
 def list_members(session: Session) -> Answer:
     """List the current members, which of them vote on blocks, which treat patients, and who signs for each."""
-    found = session.members()
-    columns = {
-        "MEMBER": "name",
-        "ROLE": "roles",
-        "VALIDATES": "validates",
-        "TREATS": "treats",
-        "SIGNED BY": "signed_by",
-        "ADDRESSES": "addresses",
+    fields = session.members()
+    found = as_answer(fields, list[Member])
+    columns: dict[str, Callable[[Member], object]] = {
+        "MEMBER": lambda each: each.name,
+        "ROLE": lambda each: each.roles,
+        "VALIDATES": lambda each: each.validates,
+        **({"TREATS": _treats, "SIGNED BY": _signed_by} if session.status.protocol.version >= 3 else {}),
+        "ADDRESSES": lambda each: each.addresses,
     }
-    if session.status.protocol.version < 3:
-        del columns["TREATS"], columns["SIGNED BY"]
-    worded = [m | {"treats": _treats(m), "signed_by": _signed_by(m)} for m in found]
-    rows = [[m.get(name) for name in columns.values()] for m in worded]
+    rows = [[cell(each) for cell in columns.values()] for each in found]
     agreement = {"engine": session.status.engine, "epoch": session.status.epoch}
     pending = [line for member in found for line in _pending(member)]
     listed = table(list(columns), rows, "no members")
-    voting = sum(bool(each.get("validates")) for each in found)
+    voting = sum(each.validates for each in found)
     sentence = f"The network has {counted(len(found), 'member')}, and {voting} of them validate."
     summary = Summary(sentence, body="\n\n".join([listed, *pending]), mark=None)
     text = "\n\n".join([listed, *pending, facts(agreement.items())])
-    return Answer({**agreement, "members": found}, text).summarised(lambda: summary)
+    return Answer({**agreement, "members": fields}, text).summarised(lambda: summary)
 
 
-def _signed_by(member: Json) -> str:
-    found = officers_in(member)
-    keys = found.current.keys
-    if keys == (bytes.fromhex(found.organisation_key),):
+def _signed_by(member: Member) -> str:
+    found = officers_of(member)
+    if found.keys == (from_hex(member.organisation_key),):
         return "organisation key"
-    return f"{found.current.needed} of {', '.join(key.hex()[:8] for key in keys)}"
+    return f"{found.needed} of {', '.join(key.hex()[:8] for key in found.keys)}"
 
 
-def _pending(member: Json) -> Iterator[str]:
+def _pending(member: Member) -> Iterator[str]:
     """Yield what the members have decided about one, and what has not taken effect yet."""
-    found, until = officers_in(member), str(member.get("seat_offered_until") or "")
+    until = member.seat_offered_until or ""
     if until > rfc3339(int(time.time() * 1000)):
-        yield f"{found.name} is offered a seat until {until}. Its node takes it when it runs and has all blocks."
-    if appointed := found.pending:
+        yield f"{member.name} is offered a seat until {until}. Its node takes it when it runs and has all blocks."
+    if appointed := pending_officers(member):
         keys = ", ".join(key[:8] for key in appointed.keys)
         yield (
-            f"From {appointed.from_time} on, {appointed.needed} of {keys} sign for {found.name}. "
+            f"From {appointed.from_} on, {appointed.needed} of {keys} sign for {member.name}. "
             "If its keys are not lost: caretrace members officers object"
         )
 
 
-def _treats(member: Json) -> object:
-    if member.get("treats") is None:
+def _treats(member: Member) -> object:
+    if member.treats is None:
         return "not voted on"
-    return (
-        "yes, next emergency with a second"
-        if member["treats"] and member.get("second_needed_after")
-        else member["treats"]
-    )
+    return "yes, next emergency with a second" if member.treats and member.second_needed_after else member.treats
 
 
 @members.command("show", example="caretrace members show north")
@@ -208,47 +204,46 @@ def show(session: Session, name: str) -> Answer:
 @reading
 def proposals(session: Session, only_open: bool, limit: int) -> Answer:
     """List proposals and their votes, the newest first."""
-    wanted = (each for each in session.node.entries("/v1/proposals", "proposals") if not only_open or _is_open(each))
-    found = list(islice(wanted, limit))
+    listed = entries_of(session, PROPOSALS, NoQuestion(), Proposal)
+    found = list(islice(((each, fields) for each, fields in listed if not only_open or _is_open(each)), limit))
     note = _add_left_behind(session, found)
-    return Answer(
-        {"proposals": found}, table(_PROPOSAL_COLUMNS, map(_proposal_row, found), "nothing is proposed"), note
-    )
+    text = table(_PROPOSAL_COLUMNS, [_proposal_row(each) for each, _ in found], "nothing is proposed")
+    return Answer({"proposals": [fields for _, fields in found]}, text, note)
 
 
-def _proposal_row(proposal: Json) -> list[object]:
-    change = part_of(proposal, "change", Json)
-    until = str(proposal.get("until"))
-    if change.get("kind") == "upgrade":
+def _proposal_row(proposal: Proposal) -> list[object]:
+    change = proposal.change
+    until = proposal.until
+    if change.kind == "upgrade":
         # Votes after the time of an upgrade have no effect.
-        until = min(until, str(change.get("at")))
-        what = "upgrade to" if change.get("holds") else "cancel the upgrade to"
-        words = [what, "version", change.get("version"), "at", change.get("at")]
-    elif change.get("kind") == "treatment_ground":
-        words = ["a treatment permits", "reads" if change.get("permits") else "no reads"]
-    elif change.get("kind") == "succeed":
-        words = [change.get("successor"), "takes over from", change.get("name")]
-    elif change.get("kind") == "officers":
-        keys = ",".join(key[:8] for key in part_of(change, "keys", list[str]))
-        why = "stolen" if change.get("at_once") else "lost"
-        words = ["officers of", change.get("name"), f"({why}):", change.get("needed"), "of", keys]
-    elif change.get("kind") == "treating":
-        words = [change.get("name"), "treats patients" if change.get("treats") else "treats no patients"]
+        until = min(until, str(change.at))
+        what = "upgrade to" if change.holds else "cancel the upgrade to"
+        words: list[object] = [what, "version", change.version, "at", change.at]
+    elif change.kind == "treatment_ground":
+        words = ["a treatment permits", "reads" if change.permits else "no reads"]
+    elif change.kind == "succeed":
+        words = [change.successor, "takes over from", change.name]
+    elif change.kind == "officers":
+        keys = ",".join(key[:8] for key in change.keys or ())
+        why = "stolen" if change.at_once else "lost"
+        words = ["officers of", change.name, f"({why}):", change.needed, "of", keys]
+    elif change.kind == "treating":
+        words = [change.name, "treats patients" if change.treats else "treats no patients"]
     else:
-        words = [change.get("kind"), change.get("name"), *map(change.get, ("role", "office", "prefix"))]
-    counts = [proposal.get(name) for name in ("approvals", "rejections", "quorum")]
+        words = [change.kind, change.name, change.role, change.office, change.prefix]
+    counts: list[int | None] = [proposal.approvals, proposal.rejections, proposal.quorum]
     if not _is_open(proposal):
         # The node counts as if it decided now, and the validators may have changed since the decision.
-        approved = [vote.get("approve") for vote in part_of(proposal, "votes", list[Json])]
+        approved = [vote.approve for vote in proposal.votes]
         counts = [approved.count(True), approved.count(False), None]
     return [
-        short(proposal.get("proposal")),
+        short(proposal.proposal),
         " ".join(str(word) for word in words if word),
-        proposal.get("member"),
-        proposal.get("status"),
+        proposal.member,
+        proposal.status,
         *counts,
         until,
-        short(proposal.get("evidence")),
+        short(proposal.evidence),
     ]
 
 
@@ -482,17 +477,22 @@ def upgrade(session: Session, version: int, at_s: int | None, cancels: bool, sig
 
 def _open_upgrades(session: Session, version: int) -> dict[str, str]:
     """Return the open proposals of an upgrade to a version, by the time at which it would begin."""
-    changes = {
-        str(each["proposal"]): part_of(each, "change", Json)
-        for each in session.node.entries("/v1/proposals", "proposals")
-        if _is_open(each)
+    return {
+        str(each.change.at): each.proposal for each in _open_proposals(session) if _upgrade_to(each.change) == version
     }
-    wanted = {"kind": "upgrade", "version": version, "holds": True}
-    return {str(change["at"]): name for name, change in changes.items() if wanted.items() <= change.items()}
 
 
-def _is_open(proposal: Json) -> bool:
-    return proposal.get("status") == "open"
+def _upgrade_to(change: ProposedChange) -> int | None:
+    """Return the version to which a change moves the network; None for other changes, and for a cancellation."""
+    return change.version if change.kind == "upgrade" and change.holds and change.version is not UNSET else None
+
+
+def _open_proposals(session: Session) -> Iterator[Proposal]:
+    return (each for each, _ in entries_of(session, PROPOSALS, NoQuestion(), Proposal) if _is_open(each))
+
+
+def _is_open(proposal: Proposal) -> bool:
+    return proposal.status == "open"
 
 
 def _pointing_to(error: CareTraceError, proposal: str) -> CareTraceError:
@@ -516,22 +516,18 @@ def _propose(
         return write_for_organisation(session, signer, signer.member(session), arguments, decided)
     except CareTraceError as error:
         if error.code == "proposal.already_open":
-            same = (
-                each
-                for each in session.node.entries("/v1/proposals", "proposals")
-                if _is_open(each) and _proposes(each, change)
-            )
+            same = (each for each in _open_proposals(session) if _proposes(each, change))
             if found := next(same, None):
-                _pointing_to(error, found["proposal"])
+                _pointing_to(error, found.proposal)
         raise
 
 
-def _proposes(proposal: Json, change: Change) -> bool:
+def _proposes(proposal: Proposal, change: Change) -> bool:
     """Return whether a proposal, as a node shows it, is for this change; fields that are not shown are ignored."""
-    shown = part_of(proposal, "change", Json)
-    if isinstance(change, Reappoint) and shown.get("keys") != [key.hex() for key in change.officers.keys]:
+    shown = msgspec.to_builtins(proposal.change)
+    if isinstance(change, Reappoint) and proposal.change.keys != [key.hex() for key in change.officers.keys]:
         return False
-    kind = "prefix" if shown.get("kind") == "upgrade" else shown.get("kind")
+    kind = "prefix" if proposal.change.kind == "upgrade" else proposal.change.kind
     return kind == change.kind and all(
         shown[name] in (value, encode_did(value), value.hex()) if isinstance(value, bytes) else shown[name] == value
         for name, value in msgspec.structs.asdict(change).items()
@@ -541,11 +537,11 @@ def _proposes(proposal: Json, change: Change) -> bool:
 
 def _against(session: Session, name: str, which: str) -> bytes:
     # The ledger accepts any 32 bytes as evidence, and the other members rely on it when they vote.
-    found = find_evidence(session, which)
-    member = part_of(found, "member", str)
+    found, _ = find_evidence(session, which)
+    member = found.member
     if member != name:
         raise usage_error(f"{which} is evidence against {member}, not against {name}", "caretrace evidence list")
-    return IdKind.EVIDENCE.parse(part_of(found, "evidence", str))
+    return IdKind.EVIDENCE.parse(found.evidence)
 
 
 @members.command(
@@ -570,14 +566,14 @@ def vote(session: Session, proposal: str, reject: bool, signer: Signer, despite_
     answer = write_for_organisation(session, signer, signer.member(session), arguments, decided)
     if "decision" not in answer.fields:
         return answer
-    found = session.node.get(f"/v1/proposals/{IdKind.PROPOSAL.id(raw)}", Json)
-    change = part_of(found, "change", Json)
-    if found.get("status") == "too late":
+    found = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0]
+    change = found.change
+    if found.status == "too late":
         return replace(answer, note="The time of this upgrade has passed, so it has no effect. Propose another time.")
-    if change.get("kind") == "upgrade" and change.get("holds") and not reject:
-        return replace(answer, note=_ask_upgrades(session).warning(int(change["version"])))
-    if answer.fields["decision"] == "accepted" and (name := change.get("name")):
-        return replace(answer, note="\n".join(_pending(session.node.get(f"/v1/members/{quote(name)}", Json))))
+    if (version := _upgrade_to(change)) and not reject:
+        return replace(answer, note=_ask_upgrades(session).warning(version))
+    if answer.fields["decision"] == "accepted" and (name := change.name):
+        return replace(answer, note="\n".join(_pending(member_named(session, name))))
     return answer
 
 
@@ -592,16 +588,6 @@ class _Peer(msgspec.Struct):
 
 class _Quorum(msgspec.Struct):
     have: int
-
-
-class _Change(msgspec.Struct):
-    kind: str
-    name: str | None = None
-    role: str | None = None
-
-
-class _Proposal(msgspec.Struct):
-    change: _Change
 
 
 class Turnout(msgspec.Struct, kw_only=True):
@@ -660,12 +646,13 @@ def _require_turnout(session: Session, call: Value) -> None:
         CareTraceError: too few validators would answer.
     """
     if isinstance(call, VoteOn) and call.approve:
-        change = session.node.get(f"/v1/proposals/{IdKind.PROPOSAL.id(call.proposal)}", _Proposal).change
+        change = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(call.proposal)))[0].change
+        kind, name, role = change.kind, change.name, change.role or None
     elif isinstance(call, Propose | ProposeAnyChange):
-        change = _Change(call.change.kind, getattr(call.change, "name", None), getattr(call.change, "role", None))
+        kind, name, role = call.change.kind, getattr(call.change, "name", None), getattr(call.change, "role", None)
     else:
         return
-    session.node.get("/v1/status", Turnout).check(change.kind, change.name or "", change.role)
+    session.node.get("/v1/status", Turnout).check(kind, name or "", role)
 
 
 # --- Upgrades of the protocol -----------------------------------------------------------------------------------------
@@ -752,7 +739,7 @@ def _ask_upgrades(session: Session) -> Upgrades:
     return session.node.get("/v1/status", Upgrades)
 
 
-def _add_left_behind(session: Session, proposals: list[Json]) -> str:
+def _add_left_behind(session: Session, proposals: list[tuple[Proposal, Json]]) -> str:
     """Add the members that it would leave behind to each open proposal of an upgrade; returns the warnings.
 
     The warnings include members that an accepted upgrade leaves behind: it is no longer open, but now it matters.
@@ -760,13 +747,10 @@ def _add_left_behind(session: Session, proposals: list[Json]) -> str:
     known = _ask_upgrades(session)
     accepted = known.protocol.upgrade
     versions = set() if accepted is None else {accepted.version}
-    for proposal in proposals:
-        change = proposal.get("change") or {}
-        if proposal.get("status") == "open" and change.get("kind") == "upgrade" and change.get("holds"):
-            version = int(change["version"])
+    for proposal, fields in proposals:
+        if _is_open(proposal) and (version := _upgrade_to(proposal.change)):
             versions.add(version)
-            proposal["left_behind"] = known.left_behind(version)
-            proposal["older_programs"] = known.older_programs
+            fields.update(left_behind=known.left_behind(version), older_programs=known.older_programs)
     return "\n".join(filter(None, map(known.warning, sorted(versions))))
 
 
@@ -833,12 +817,12 @@ def object_to(session: Session, signer: Signer) -> Answer:
     This works for seven days after their vote.
     """
     member = signer.member(session)
-    if member.pending is None:
+    if pending_officers(member) is None:
         detail = f"no new officers are waiting to sign for {member.name}"
         raise CareTraceError(
             "officers.not_found", detail, hint="to reject an open proposal: caretrace members vote --reject"
         )
-    return write_for_organisation(session, signer, member, SetOfficers(member.current), _officers_fields)
+    return write_for_organisation(session, signer, member, SetOfficers(officers_of(member)), _officers_fields)
 
 
 def _officers_fields(committed: Receipt) -> dict[str, Any]:
@@ -910,7 +894,7 @@ def _sent_before(session: Session, bodies: Sequence[bytes]) -> str | None:
     """Return the transaction of a body that the node has already. Another body would make the call a second time."""
     for transaction in (transaction_id(body).hex() for body in bodies):
         try:
-            session.node.get(f"/v1/transactions/{transaction}", Json)
+            ask(session, TRANSACTION, OneTransaction(transaction))
         except CareTraceError as error:
             if error.exit_code not in (Exit.NOT_FOUND, Exit.NOT_COMMITTED):
                 raise
@@ -929,22 +913,7 @@ _KINDS = ("node", "service", "encryption")
 _LOOK_EVERY_S = 0.1
 
 
-class _PeerHeight(msgspec.Struct):
-    height: int | None = None
-
-
-class _QuorumNeeded(msgspec.Struct):
-    have: int
-    need: int
-
-
-class _Standing(msgspec.Struct):
-    height: int
-    quorum: _QuorumNeeded
-    peers: list[_PeerHeight]
-
-
-class _MemberKeys(msgspec.Struct):
+class _ProvenKeys(msgspec.Struct):
     node_key: Hex
     service_key: Hex
     encryption_key: Hex
@@ -1054,7 +1023,7 @@ def _fresh_keys(home: Home, name: str, kinds: Sequence[str], passphrases: Passph
         return create_key_file(home.next_key_file, "node", wanted, passphrase)
 
 
-def _proven(home: Home, name: str, receipt: Path, epochs: Path | None) -> _MemberKeys:
+def _proven(home: Home, name: str, receipt: Path, epochs: Path | None) -> _ProvenKeys:
     """Return a member's keys on the ledger, from the proof that another member sent.
 
     Raises:
@@ -1073,19 +1042,19 @@ def _proven(home: Home, name: str, receipt: Path, epochs: Path | None) -> _Membe
         )
     member = msgspec.msgpack.decode(proven.value, type=_Member)
     keys = (member.node_key, member.service_key, member.encryption_key)
-    return _MemberKeys(*(key.hex() for key in keys))
+    return _ProvenKeys(*(key.hex() for key in keys))
 
 
 def _await_ready(
-    session: Session, name: str, fresh: KeyFile, signer: Signer, proven: _MemberKeys | None
+    session: Session, name: str, fresh: KeyFile, signer: Signer, proven: _ProvenKeys | None
 ) -> dict[str, bytes]:
     """Wait until the node can send the replacement; returns the keys that the ledger does not have yet.
 
     Raises:
         CareTraceError: the key does not sign for this member, a proof shows other keys, or the node is not ready.
     """
-    stated = proven or session.node.get(f"/v1/members/{quote(name, safe='')}", _MemberKeys)
-    if signer.key and not proven and signer.key.did not in officers_of(session, name).current.keys:
+    stated = proven or member_named(session, name)
+    if signer.key and not proven and signer.key.did not in officers_of(member_named(session, name)).keys:
         detail = f"{signer.key.name} does not sign for {name} now"
         raise CareTraceError("organisation_key.other_member", detail, hint="see who signs: caretrace members list")
     changed = _differing(stated, fresh)
@@ -1106,10 +1075,10 @@ def _have_appointed(session: Session, name: str, fresh: KeyFile, signer: Signer,
     """
     arguments = ReplaceKeys(changed.get("node"), changed.get("service"), changed.get("encryption"))
     try:
-        return write_for_organisation(session, signer, officers_of(session, name), arguments, _replaced)
+        return write_for_organisation(session, signer, member_named(session, name), arguments, _replaced)
     except CareTraceError as error:
         # An interrupted command may already have done this.
-        if _differing(session.node.get(f"/v1/members/{quote(name, safe='')}", _MemberKeys), fresh):
+        if _differing(member_named(session, name), fresh):
             if error.exit_code is Exit.REFUSED:
                 # Attack: unused new keys stay on this disk, are stolen with it, and are appointed later.
                 fresh.path.unlink()
@@ -1142,7 +1111,7 @@ def _await_others(session: Session) -> None:
     """
     deadline = time.monotonic() + session.timeout_s
     while True:
-        standing = session.node.get("/v1/status", _Standing)
+        standing, _ = ask(session, STATUS, NoQuestion())
         have, need = standing.quorum.have, standing.quorum.need
         # Attack: a member claims a height that does not exist, so that others cannot replace a stolen key.
         heights = sorted(peer.height for peer in standing.peers if peer.height is not None)
@@ -1167,8 +1136,9 @@ def _await_others(session: Session) -> None:
         time.sleep(_LOOK_EVERY_S)
 
 
-def _differing(stated: _MemberKeys, fresh: KeyFile) -> dict[str, bytes]:
-    return {kind: key for kind, key in fresh.public.items() if getattr(stated, f"{kind}_key") != key.hex()}
+def _differing(stated: Member | _ProvenKeys, fresh: KeyFile) -> dict[str, bytes]:
+    keys = {"node": stated.node_key, "service": stated.service_key, "encryption": stated.encryption_key}
+    return {kind: key for kind, key in fresh.public.items() if keys[kind] != key.hex()}
 
 
 def _replaced(committed: Receipt) -> dict[str, Any]:
@@ -1179,10 +1149,6 @@ def _replaced(committed: Receipt) -> dict[str, Any]:
 
 
 # --- A new address for a node -----------------------------------------------------------------------------------------
-
-
-class _MemberAddresses(msgspec.Struct):
-    addresses: tuple[str, ...]
 
 
 @members.command(
@@ -1248,7 +1214,7 @@ def _listen_after(config: Config, old: tuple[str, int], new: tuple[str, int]) ->
 
 def _await_announcement(session: Session, name: str, addresses: tuple[str, ...]) -> None:
     deadline = time.monotonic() + session.timeout_s
-    while session.node.get(f"/v1/members/{quote(name, safe='')}", _MemberAddresses).addresses != addresses:
+    while tuple(member_named(session, name).addresses) != addresses:
         if time.monotonic() > deadline:
             detail = f"the node has not announced its new address within {session.timeout_s:g} s"
             hint = "the address is in its settings, and it keeps trying: caretrace members list"

@@ -40,6 +40,7 @@ from cli.commands.members.calls import officers_of
 from cli.founding.draft import tolerance
 from cli.home import Card, as_owner, home_option, load_appointed, load_card, load_genesis, note_appointed, running_pid
 from cli.layout import table
+from cli.lookup import member_named
 from cli.options import FILE, FOLDER, allow_fewer, any_case, passphrase, reading
 from cli.passphrases import Passphrases
 from cli.session import home_of
@@ -617,7 +618,7 @@ def _next_set(ended: ValidatorSet, gone: Sequence[str], new: dict[str, Card]) ->
 
 def _check_card(session: Session, card: Card, validator: Validator) -> None:
     key = bytes.fromhex(card.organisation_key)
-    if key != validator.organisation_key and key not in officers_of(session, card.name).current.keys:
+    if key != validator.organisation_key and key not in officers_of(member_named(session, card.name)).keys:
         detail = f"the card of {card.name} has another organisation key than the ledger"
         hint = f"make the home with its own key, or an officer's: caretrace init --name {card.name} --rejoin FILE"
         raise CareTraceError("recovery.other_organisation", detail, hint=hint)

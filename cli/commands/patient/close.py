@@ -3,31 +3,30 @@
 import shlex
 
 import click
-import msgspec
 
+from caretrace.answers.consent import ReadsCheck
+from caretrace.answers.record import Record
 from caretrace.client.errors import usage_error
-from caretrace.client.http import Json, part_of
-from caretrace.client.lookup import fetch_all, find_acting
+from caretrace.client.http import as_answer
+from caretrace.client.lookup import ask, find_acting
+from caretrace.client.record_lists import list_records
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.client.writing import commit_each
 from caretrace.keys.did import encode_did
+from caretrace.operations.consent import CONSENTS
+from caretrace.operations.operation import OfPatient
 from caretrace.protocol.consent import CLOSING, Exclude, ExclusionSet
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from cli.command import Answer, Verb
 from cli.layout import facts
+from cli.lookup import grantees, person_of
 from cli.options import signing
 from cli.writing import confirm_second
 
 GUARDIANS_ERASE_SINCE = 5
 _AT_ONCE = 50
-_LIMITS = ("practitioners", "members", "roles", "care_teams", "studies", "purposes", "categories", "tags", "records")
-
-
-class _Record(msgspec.Struct):
-    record: str
-    erasure: str | None
 
 
 @click.command("close", cls=Verb, example="caretrace patient close --as pia --node north")
@@ -72,30 +71,38 @@ def close_file(session: Session, who: str | None, patient: str | None, yes: bool
 
 def _require_guardian(session: Session, patient: str, key: Key) -> None:
     """Refuse before anything is signed, if the ledger would take the exclusion and refuse the erasures."""
-    delegates = part_of(session.node.get(f"/v1/people/{patient}", Json), "delegates", list[Json])
-    is_guardian = any(each["delegate"] == encode_did(key.did) and each["attested_by"] for each in delegates)
+    delegates = person_of(session, patient).delegates or ()
+    is_guardian = any(each.delegate == encode_did(key.did) and each.attested_by for each in delegates)
     if not is_guardian or session.status.protocol.version < GUARDIANS_ERASE_SINCE:
         detail = f"only the patient can ask for erasure, or a guardian from protocol version {GUARDIANS_ERASE_SINCE} on"
         raise usage_error(detail, "keep everybody out without erasing: caretrace consent exclude --emergency")
 
 
 def _unerased(session: Session, patient: str) -> list[str]:
-    records = part_of(fetch_all(session, "/v1/records", "records", patient=patient), "records", list[_Record])
+    records = as_answer(list_records(session, patient).records, list[Record])
     return [each.record for each in records if each.erasure is None]
 
 
 def _closed_to(session: Session, key: Key, records: list[str]) -> set[str]:
     question = {"requester": encode_did(key.did), "purpose": "FAMRQT", "records": records}
-    refused = part_of(session.node.post("/v1/consents/check", question, Json), "refused", list[Json])
-    return {each["record"] for each in refused if each["code"] == "consent.denied"}
+    refused = session.node.post("/v1/consents/check", question, ReadsCheck).refused
+    return {each.record for each in refused if each.code == "consent.denied"}
 
 
 def _closing_exclusion(session: Session, patient: str) -> str | None:
     """Return the exclusion that an earlier run has made."""
-    for each in part_of(fetch_all(session, "/v1/consents", "consents", patient=patient), "consents", list[Json]):
-        said = part_of(each, "provision", Json)
-        limits = [*(said[name] for name in (*_LIMITS, "provisions")), *said["period"].values(), *said["days"].values()]
-        is_whole = said["actions"] == [*CLOSING.actions] and not any(limits) and not each.get("withheld")
-        if each["kind"] == "exclusion" and each["status"] == "active" and each["emergency"] and is_whole:
-            return str(each["consent"])
+    for each in ask(session, CONSENTS, OfPatient(patient))[0].consents:
+        said = each.provision
+        limits: list[object] = [
+            grantees(said),
+            said.purposes,
+            said.categories,
+            said.tags,
+            said.records,
+            said.provisions,
+        ]
+        limits += [said.period.start, said.period.end, said.days.start, said.days.end]
+        is_whole = said.actions == [*CLOSING.actions] and not any(limits) and not each.withheld
+        if each.kind == "exclusion" and each.status == "active" and each.emergency and is_whole:
+            return each.consent
     return None

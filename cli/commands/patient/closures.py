@@ -1,22 +1,34 @@
 """Commands for files that the wrong person may have: wrong claims, freezes, and files of namesakes."""
 
 from dataclasses import replace
+from functools import partial
 
 import click
 import msgspec
 
-from caretrace.answers.closures import UndoneClaim
-from caretrace.answers.patient_names import Freezes, OtherFileList
+from caretrace.answers.patient_names import Freezes
 from caretrace.client.errors import usage_error
-from caretrace.client.lookup import find_did
+from caretrace.client.lookup import ask, find_did
 from caretrace.client.session import Session
+from caretrace.operations.operation import NoQuestion, OfPatient
+from caretrace.operations.patient_names import (
+    CHANGE_FREEZE,
+    FREEZES,
+    MOVE_NUMBERS,
+    OTHER_FILES,
+    SEPARATE_FILES,
+    UNDO_CLAIM,
+    FreezeChange,
+    NumbersToMove,
+    Separation,
+    WrongClaim,
+)
 from cli.command import Answer, Verb
 from cli.commands.patient.names import move
 from cli.commands.patient.unclaimed import find_file
 from cli.layout import facts, printable, table
 from cli.options import reading, user_name
 
-_FILES = "/v1/patient-files"
 _patient = click.argument("patient", metavar="NUMBER|DID")
 _reason = click.option("--reason", required=True, help="Why. The hospital's node keeps it.")
 
@@ -32,12 +44,10 @@ def undo_claim(session: Session, number: str, reason: str, who: str | None) -> A
     The right patient's list then shows who has read them. Consents, exclusions and guardians stay with the frozen file.
     So do the records of other hospitals, until these move them too. If the command is interrupted, run it again.
     """
-    about = {"reason": reason, "by": user_name()}
-    wish = about | {"number": number, "patient": find_did(session, who) if who else ""}
-    undone = session.node.post(f"{_FILES}/wrong-claims", wish, UndoneClaim)
-    moving = about | {"numbers": [undone.number], "patient": undone.patient}
+    undone, _ = ask(session, UNDO_CLAIM, WrongClaim(number, reason, find_did(session, who) if who else "", user_name()))
+    wish = partial(NumbersToMove, numbers=(undone.number,), patient=undone.patient, reason=reason, by=user_name())
     # If the file has another number too, its undecided records may be the wrong person's own.
-    moved = move(session, moving | {"all": not move(session, moving, dry_run=True).fields["kept_numbers"]})
+    moved = move(session, wish(all=not ask(session, MOVE_NUMBERS, wish(dry_run=True))[0].kept_numbers))
     text = f"{facts([('frozen', undone.frozen), ('new file', undone.patient)])}\n\n{moved.text}"
     return replace(moved, fields=moved.fields | {"frozen": undone.frozen}, text=text)
 
@@ -66,15 +76,15 @@ def unfreeze(session: Session, patient: str, reason: str) -> Answer:
 
 
 def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> Answer:
-    wish = {"patient": find_file(session, patient).patient, "reason": reason, "frozen": is_frozen, "by": user_name()}
-    return _freezes(session.node.post(f"{_FILES}/freezes", wish, Freezes), "the file is not frozen")
+    wish = FreezeChange(find_file(session, patient).patient, reason, is_frozen, user_name())
+    return _freezes(ask(session, CHANGE_FREEZE, wish)[0], "the file is not frozen")
 
 
 @click.command("freezes", cls=Verb, example="caretrace patient freezes --node north")
 @reading
 def freezes(session: Session) -> Answer:
     """List the frozen files, and the members that have not heard of a freeze yet."""
-    return _freezes(session.node.get(f"{_FILES}/freezes", Freezes), "no file is frozen")
+    return _freezes(ask(session, FREEZES, NoQuestion())[0], "no file is frozen")
 
 
 def _freezes(found: Freezes, if_none: str) -> Answer:
@@ -100,11 +110,10 @@ def other_files(session: Session, patient: str, separate: str | None, reason: st
     if (separate is None) is not (reason is None):
         raise usage_error("--separate and --reason require each other", "--separate DID --reason TEXT")
     did = find_file(session, patient).patient
-    if separate is None:
-        found = session.node.get(f"{_FILES}/other-files", OtherFileList, patient=did)
+    if separate is None or reason is None:
+        found, _ = ask(session, OTHER_FILES, OfPatient(did))
     else:
-        wish = {"patient": did, "other": find_did(session, separate), "reason": reason, "by": user_name()}
-        found = session.node.post(f"{_FILES}/separations", wish, OtherFileList)
+        found, _ = ask(session, SEPARATE_FILES, Separation(did, find_did(session, separate), reason, user_name()))
     rows = [
         [each.patient, each.member, "no" if each.separated_by is None else f"yes, by {printable(each.separated_by)}"]
         for each in found.files

@@ -10,18 +10,36 @@ from typing import Any, NamedTuple
 import click
 import msgspec
 
-from caretrace.answers.patient_names import OtherFileList
+from caretrace.answers.access_log import ForgottenIds
+from caretrace.answers.patient_names import (
+    ForgottenName,
+    NumberComparison,
+    PatientMatch,
+    PatientMatches,
+    PatientSearchNotes,
+)
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json
-from caretrace.client.lookup import find_did, find_id
+from caretrace.client.http import Json, as_answer
+from caretrace.client.lookup import ask, find_did, find_id
 from caretrace.client.session import Session
 from caretrace.keys.did import is_did
+from caretrace.operations.operation import OfPatient
+from caretrace.operations.patient_names import (
+    FORGET_NAME,
+    MOVE_NUMBERS,
+    NUMBER_HISTORY,
+    OTHER_FILES,
+    NameToForget,
+    NumbersToMove,
+    OneNumber,
+)
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Verb
 from cli.layout import facts, printable, table
 from cli.local_time import hospital_zone, local_time
 from cli.options import reading, user_name
 from cli.progress import Progress
+from cli.summary import Summary
 from node.access_log.intake import FORGET
 from node.fhir.elements import URI_SYSTEM
 
@@ -30,17 +48,6 @@ from node.fhir.elements import URI_SYSTEM
 
 _NAMES = "/v1/patient-names"
 _DAY = click.DateTime(["%Y-%m-%d", "%d.%m.%Y"])
-
-
-class _Matches(msgspec.Struct):
-    patients: list[dict[str, Any]]
-    unanswered: list[str] = []
-
-
-class _Searches(msgspec.Struct):
-    searches: list[dict[str, Any]]
-    damaged: int
-    more: bool
 
 
 @click.command(
@@ -80,7 +87,11 @@ def name(
         if error.code == "patient.unconfirmed":
             error.hint = "check who the patient is; if it is the same person, add --confirm"
         raise
-    return Answer(stored, facts((key, stored[key]) for key in ("name", "birth_date", "address", "number", "patient")))
+    found = as_answer(stored, PatientMatch)
+    about = {"birth_date": found.birth_date, "address": found.address, "number": found.number, "patient": found.patient}
+    return Answer(stored, facts([("name", found.name), *about.items()])).summarised(
+        lambda: Summary(f"This node knows the patient as {found.name or found.number}.", body=facts(about.items()))
+    )
 
 
 @click.command(
@@ -100,13 +111,16 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
     text = " ".join(words)
     is_number = "|" in text or any(each.isdigit() for each in text)
     search = {"number": text if is_number else "", "name": text if born or not is_number else "", "birth_date": born}
-    found = session.node.post(f"{_NAMES}/find", search | {"by": user_name(), "everywhere": everywhere}, _Matches)
-    columns = {"NAME": "name", "BORN": "birth_date", "NUMBER": "number", "DID": "patient", "EXACT": "exact"}
-    columns |= {"HOSPITAL": "member"} if everywhere else {}
-    rows = [[each[key] for key in columns.values()] for each in found.patients]
+    found = session.node.post(f"{_NAMES}/find", search | {"by": user_name(), "everywhere": everywhere}, PatientMatches)
+    columns = ["NAME", "BORN", "NUMBER", "DID", "EXACT", *["HOSPITAL"] * everywhere]
+    rows = [
+        [each.name, each.birth_date, each.number, each.patient, each.exact, *[each.member] * everywhere]
+        for each in found.patients
+    ]
+    fields = {"patients": msgspec.to_builtins(found.patients), "unanswered": found.unanswered}
     silent = printable(", ".join(found.unanswered))
     note = f"no answer from {silent}: the patient may be known there; search again" if silent else ""
-    return Answer(msgspec.to_builtins(found), table(list(columns), rows, "nobody found"), note)
+    return Answer(fields, table(columns, rows, "nobody found"), note)
 
 
 @click.command("forget", cls=Verb, example="caretrace patient forget --patient pia --node north")
@@ -124,42 +138,44 @@ def forget(session: Session, number: str, who: str | None, access_log: bool, yes
     With --access-log, their lines in that log belong to nobody afterwards: neither the patient nor the privacy officer
     can list or prove them. Check first that the law lets you do this.
     """
-    wish = {"number": number, "patient": (who and find_did(session, who)) or ""}
+    wish = NameToForget(number, (who and find_did(session, who)) or "")
     if access_log:
         return _forget_with_log(session, wish, is_confirmed=yes)
-    done = session.node.post(f"{_NAMES}/forget", wish, Json)
-    numbers = printable(", ".join(done["numbers"]))
+    done, fields = ask(session, FORGET_NAME, wish)
+    numbers = printable(", ".join(done.numbers))
     removed = [f"name, birth date and address under {numbers}"] if numbers else []
-    removed += ["the e-mail address"] if done.get("mail") else []
-    return Answer(done, f"removed {', and '.join(removed)}", _lasting(done))
+    removed += ["the e-mail address"] if done.mail else []
+    return Answer(fields, f"removed {', and '.join(removed)}", _lasting(done, fields))
 
 
-def _lasting(done: Json) -> str:
+def _lasting(done: ForgottenName | ForgottenIds, fields: Json) -> str:
     """Say how far a forget is protected against a restoration."""
     note = "older backups still have them"
-    if kept_by := done.get("kept_by"):
+    if kept_by := done.kept_by:
         note += f", but a restoration removes them again. The tombstone is kept by {printable(', '.join(kept_by))}"
-    elif kept_by is not None:
+    elif "kept_by" in fields:  # Older nodes have no tombstones.
         note += ", and no other member has the tombstone yet: make a backup now, or a restoration may bring them back"
-    return note + "; the node is still removing them from the notes of searches" * (done.get("searches_done") is False)
+    return note + "; the node is still removing them from the notes of searches" * (not done.searches_done)
 
 
-def _forget_with_log(session: Session, wish: dict[str, str], *, is_confirmed: bool) -> Answer:
+def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool) -> Answer:
     question = "Remove this patient from the access log? Nobody can undo this"
     if not is_confirmed and not (sys.stdin.isatty() and click.confirm(question, err=True)):
         raise CareTraceError("log.not_confirmed", "not confirmed; nothing was changed", hint="in a script, add --yes")
     try:
-        done = session.node.post(f"{_NAMES}/forget", wish, Json)
+        done, fields = ask(session, FORGET_NAME, wish)
     except CareTraceError as error:
         if error.code != "patient.unknown":
             raise
         # The log also has patients of whom the node knows nothing else.
-        done = {"patient": wish["patient"] or None, "numbers": [wish["number"]] if wish["number"] else []}
-    log = session.node.post(FORGET, {"patient": done["patient"] or "", "numbers": done["numbers"]}, Json)
-    text = f"removed any name, birth date and address, and {log['forgotten']} of these from the access log: "
-    fields = done | {"forgotten_in_log": log["forgotten"]}
-    fields |= {name: log[name] for name in ("kept_by", "searches_done") if name in log}
-    return Answer(fields, text + ", ".join(log["ids"]), _lasting(log))
+        done = ForgottenName(patient=wish.patient or None, numbers=[wish.number] if wish.number else [], mail=False)
+        fields = {"patient": done.patient, "numbers": done.numbers}
+    of_log = session.node.post(FORGET, {"patient": done.patient or "", "numbers": done.numbers}, Json)
+    log = as_answer(of_log, ForgottenIds)
+    text = f"removed any name, birth date and address, and {log.forgotten} of these from the access log: "
+    fields |= {"forgotten_in_log": log.forgotten}
+    fields |= {name: of_log[name] for name in ("kept_by", "searches_done") if name in of_log}
+    return Answer(fields, text + ", ".join(log.ids), _lasting(log, of_log))
 
 
 @click.command("searches", cls=Verb, example="caretrace patient searches --number 4712 --node north")
@@ -170,16 +186,16 @@ def _forget_with_log(session: Session, wish: dict[str, str], *, is_confirmed: bo
 def searches(session: Session, number: str | None, first: datetime | None, last: datetime | None) -> Answer:
     """List who has searched for which patients, the newest first. Other hospitals' searches here are included."""
     days = {"from": first and first.date().isoformat(), "to": last and last.date().isoformat()}
-    found = session.node.get(f"{_NAMES}/searches", _Searches, number=number, **days)
+    found = session.node.get(f"{_NAMES}/searches", PatientSearchNotes, number=number, **days)
     rows = [
         [
-            local_time(each["time"], hospital_zone(session)),
-            each.get("actor_name") or each["actor"],
-            each["member"],
-            ", ".join(filter(None, (each[key] for key in ("number", "name", "birth_date", "patient"))))
-            or "(forgotten)" * bool(each.get("forgotten")),
-            each["everywhere"],
-            " ".join(each["found"]) or "nobody",
+            local_time(each.time, hospital_zone(session)),
+            each.actor_name or each.actor,
+            each.member,
+            ", ".join(filter(None, (each.number, each.name, each.birth_date, each.patient)))
+            or "(forgotten)" * each.forgotten,
+            each.everywhere,
+            " ".join(each.found) or "nobody",
         ]
         for each in found.searches
     ]
@@ -195,28 +211,6 @@ def searches(session: Session, number: str | None, first: datetime | None, last:
 
 
 _NUMBERS = "/v1/patient-numbers"
-_MOVES = f"{_NUMBERS}/moves"
-
-
-class _Standing(msgspec.Struct):
-    standing: str
-    ignored: list[str] = []
-
-
-class _NumberMove(msgspec.Struct, kw_only=True):
-    patient: str
-    numbers: list[str]
-    kept_numbers: list[str]
-    moved: list[dict[str, str]]
-    refused: list[dict[str, str]]
-    left: list[str]
-    undecided: list[str]
-
-
-class _Trace(msgspec.Struct):
-    number: str
-    patient: str
-    moves: list[dict[str, str]]
 
 
 class Comparison(NamedTuple):
@@ -301,11 +295,11 @@ def _ask_numbers(
     *,
     is_confirmed: bool = False,
     keep: bool = False,
-) -> _Standing:
+) -> NumberComparison:
     """Return how the numbers of a file stand to a patient. Names go in the body, because addresses may be logged."""
     flags = {"confirmed": "true" if is_confirmed else None, "keep": "true" if keep else None}
     body = {"people": traits, "same_person": is_confirmed, "by": user_name()}
-    return session.node.post(_NUMBERS, body, _Standing, patient=patient, number=list(numbers), **flags)
+    return session.node.post(_NUMBERS, body, NumberComparison, patient=patient, number=list(numbers), **flags)
 
 
 def _confirm_patient(who: str, bundle: FilePatient, doubt: str, *, may_ask: bool = True) -> bool:
@@ -362,23 +356,31 @@ def move_number(
     Each record is added to the right patient with its categories, dates and labels, and withdrawn from the wrong one.
     A record is undecided, and stays, if the node cannot tell by which number it came. You can repeat the command.
     """
-    wish = {"numbers": numbers, "patient": find_did(session, who), "reason": reason, "by": by or user_name()}
-    more = {"only": only, "records": [find_id(session, IdKind.RECORD, each) for each in records], "all": is_all}
-    return move(session, wish | more, dry_run=dry_run)
+    wish = NumbersToMove(
+        numbers=numbers,
+        patient=find_did(session, who),
+        reason=reason,
+        by=by or user_name(),
+        only=only,
+        records=tuple(find_id(session, IdKind.RECORD, each) for each in records),
+        all=is_all,
+        dry_run=dry_run,
+    )
+    return move(session, wish)
 
 
-def move(session: Session, wish: Json, *, dry_run: bool = False) -> Answer:
+def move(session: Session, wish: NumbersToMove) -> Answer:
     """Repeat a request of ``POST /v1/patient-numbers/moves`` until no record is left, and say what has moved."""
     with Progress("moved", "records") as progress:
-        done = session.node.post(_MOVES, wish | {"dry_run": dry_run}, _NumberMove)
-        while done.left and not dry_run:
+        done, _ = ask(session, MOVE_NUMBERS, wish)
+        while done.left and not wish.dry_run:
             progress.tell(len(done.moved), len(done.moved) + len(done.left))
-            page = session.node.post(_MOVES, wish, _NumberMove)
+            page, _ = ask(session, MOVE_NUMBERS, wish)
             done = msgspec.structs.replace(page, numbers=done.numbers, moved=done.moved + page.moved)
-    rows = [[each["from"], f"moved to {each['to']}"] for each in done.moved]
+    rows = [[each.from_, f"moved to {each.to}"] for each in done.moved]
     rows += [[each, "would move"] for each in done.left] + [[each, "undecided"] for each in done.undecided]
-    rows += [[each["record"], f"not moved: {each['why']}"] for each in done.refused]
-    said = {"would move" if dry_run else "moved": done.numbers, "stay with the other patient": done.kept_numbers}
+    rows += [[each.record, f"not moved: {each.why}"] for each in done.refused]
+    said = {"would move" if wish.dry_run else "moved": done.numbers, "stay with the other patient": done.kept_numbers}
     text = facts((f"numbers that {name}", printable(" ".join(each)) or None) for name, each in said.items())
     notes = ["check the undecided records; to move them, add --record RECORD or --all"] if done.undecided else []
     if others := _possible_files(session, done.patient):
@@ -387,7 +389,7 @@ def move(session: Session, wish: Json, *, dry_run: bool = False) -> Answer:
             f"run caretrace patient other-files {done.patient} --separate DID --reason TEXT"
         )
     return Answer(
-        msgspec.to_builtins(done) | {"dry_run": dry_run},
+        msgspec.to_builtins(done) | {"dry_run": wish.dry_run},
         f"{text}\n\n{table(['RECORD', 'NOW'], rows, 'no records to move')}".lstrip(),
         "\n".join(notes),
         Exit.ERROR if done.refused else Exit.OK,
@@ -396,7 +398,7 @@ def move(session: Session, wish: Json, *, dry_run: bool = False) -> Answer:
 
 def _possible_files(session: Session, patient: str) -> list[str]:
     try:
-        found = session.node.get("/v1/patient-files/other-files", OtherFileList, patient=patient)
+        found, _ = ask(session, OTHER_FILES, OfPatient(patient))
     except CareTraceError as error:
         if error.code != "http.no_such_path":  # A node of 0.6.0 knows no other files.
             raise
@@ -409,8 +411,7 @@ def _possible_files(session: Session, patient: str) -> list[str]:
 @reading
 def show_number(session: Session, number: str) -> Answer:
     """Show whose number this is, and who has moved it and why."""
-    trace = session.node.get(_MOVES, _Trace, number=number)
-    columns = ("time", "from", "to", "by", "reason")
-    rows = [[printable(each[column]) for column in columns] for each in trace.moves]
-    moves = table([column.upper() for column in columns], rows, "it was never moved")
-    return Answer(msgspec.to_builtins(trace), f"{facts([('patient', trace.patient)])}\n\n{moves}")
+    trace, fields = ask(session, NUMBER_HISTORY, OneNumber(number))
+    rows = [[each.time, each.from_, each.to, each.by, each.reason] for each in trace.moves]
+    moves = table(["TIME", "FROM", "TO", "BY", "REASON"], rows, "it was never moved")
+    return Answer(fields, f"{facts([('patient', trace.patient)])}\n\n{moves}")

@@ -10,16 +10,20 @@ from urllib.parse import quote
 import click
 import msgspec
 
+from caretrace.answers.ledger import MemberSignature
+from caretrace.answers.people import Person
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
-from caretrace.client.http import Hex, Json, part_of
-from caretrace.client.lookup import fetch_all, find_acting, find_did
+from caretrace.client.http import Json, as_answer, from_hex
+from caretrace.client.lookup import ask, find_acting, find_did
 from caretrace.client.people import opened_links, registration_call
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import make_body, read_draft, send
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.did import encode_did, parse_did
-from caretrace.protocol.codes import DELEGATED
+from caretrace.operations.people import REPRESENTED, OfPerson
+from caretrace.operations.study import RESEARCH
+from caretrace.protocol.codes import DELEGATED, ROLES
 from caretrace.protocol.consent import ConsentGranted, Grant, Period, Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.people import (
@@ -33,6 +37,7 @@ from caretrace.protocol.people import (
     EndGuardianship,
     GuardianAppointed,
     GuardianshipEnded,
+    IdentityEvidence,
     IdentityLinked,
     IdentityUnlinked,
     LinkIdentity,
@@ -44,8 +49,9 @@ from cli.command import Answer, Noun
 from cli.commands.patient import unclaimed
 from cli.commands.patient.recover import shared_hospital_note
 from cli.layout import facts, table
-from cli.lookup import with_names, with_what_stays
+from cli.lookup import current_members, person_of, with_names, with_what_stays
 from cli.options import FILE, any_case, concerned, reading, restricting, signing, writing
+from cli.summary import Summary
 from cli.times import END
 from cli.writing import answer, confirm_second, write, write_call
 
@@ -130,7 +136,29 @@ def show_patient(session: Session, who: str) -> Answer:
 def show_person(session: Session, who: str, **query: str) -> Answer:
     """Answer with the ledger's data about a person, by name or DID."""
     fields = session.node.get(f"/v1/people/{quote(find_did(session, who))}", Json, **query)
-    return Answer(fields, facts(fields.items()), shared_hospital_note(fields.get("recovery")))
+    person = as_answer(fields, Person)
+    shown = Answer(fields, facts(fields.items()), shared_hospital_note(person.recovery or None))
+    return shown.summarised(lambda: _person_summary(session, person))
+
+
+def _person_summary(session: Session, person: Person) -> Summary:
+    shown, hospital = session.wallet.shown, person.present_member or person.member
+    role = ROLES.get(person.role, person.role) if person.role else person.kind
+    recovery = person.recovery or None
+    about = {
+        "enrolment": person.status,
+        "from": person.valid_from,
+        "until": person.revoked or person.valid_until,
+        "key": "none yet" if person.unclaimed else person.kept_by_member and "kept by the hospital",
+        "records at": person.custodians,
+        "delegates": [shown(each.delegate) for each in person.delegates or ()],
+        "recovery by": recovery and [*map(shown, recovery.parties)],
+        "recovery": recovery and recovery.under_way and "under way: caretrace patient recover show",
+        "has moved": [f"{shown(each.practitioner)} to {each.member}" for each in person.moved_practitioners or ()],
+        "takeover": [f"{each.member} by {each.successor} ({each.status})" for each in person.successions or ()],
+    }
+    body = facts((name, value) for name, value in about.items() if value)
+    return Summary(f"{person.name or shown(person.did)}: {role} at {hospital}.", [person.did], body, None)
 
 
 # --- Changing hospital ------------------------------------------------------------------------------------------------
@@ -142,13 +170,6 @@ patient_option = click.option("--patient", "who", metavar="NAME", help="The pati
 signer_option = click.option(
     "--as", "signer", metavar="NAME", help="Who signs: the patient, or a delegate.  [the only key]"
 )
-
-
-class MovedPerson(msgspec.Struct):
-    """A person, and their changes of hospital."""
-
-    member: str
-    moved_practitioners: list[Json] = []
 
 
 @patient.command("choose-hospital", example="caretrace patient choose-hospital --as wim --node south")
@@ -179,7 +200,7 @@ def choose_hospital(session: Session, who: str | None, signer: str | None, late_
     ]
     if _has_sealed_rule(session, patient):
         notes.append("the new hospital cannot open the research rule; set it again: caretrace consent research set")
-    if all(each.get("name") != before for each in session.members()):
+    if all(each.name != before for each in current_members(session)):
         notes += [f"{before} has left the network, and adds no more records"] if late_results else []
     elif late_results:
         until_s = session.started_s + _LATE_RESULTS_DAYS * 86_400
@@ -211,7 +232,7 @@ def _adding(member: str, until_s: int) -> Provision:
 
 def _has_sealed_rule(session: Session, patient: str) -> bool:
     try:
-        return bool(session.node.get(f"/v1/research/{quote(patient)}", Json).get("sealed"))
+        return bool(ask(session, RESEARCH, OfPerson(patient))[0].sealed)
     except CareTraceError as error:
         if error.code != "http.not_yours":  # A delegate for consents may not see the rule.
             raise
@@ -219,10 +240,6 @@ def _has_sealed_rule(session: Session, patient: str) -> bool:
 
 
 # --- Delegates --------------------------------------------------------------------------------------------------------
-
-
-class _Patient(msgspec.Struct):
-    delegates: list[Json] = []
 
 
 @patient.command(
@@ -292,15 +309,11 @@ def end_delegation(session: Session, patient_name: str, delegate_name: str, who:
 def delegates(session: Session, who: str) -> Answer:
     """List who may act for a patient now."""
     did = find_did(session, who)
-    found = session.node.get(f"/v1/people/{quote(did)}", _Patient).delegates
-    wallet = with_names(session, (str(each["delegate"]) for each in found))
-    rows = [
-        # A node of an earlier release names no hospitals.
-        [wallet.shown(str(each["delegate"])), each["scopes"], each["until"], each.get("attested_by")]
-        for each in found
-    ]
+    found = person_of(session, did).delegates or []
+    wallet = with_names(session, (each.delegate for each in found))
+    rows = [[wallet.shown(each.delegate), each.scopes, each.until, each.attested_by] for each in found]
     text = table(["WHO", "MAY", "UNTIL", "GUARDIAN, ATTESTED BY"], rows, "nobody acts for them")
-    return Answer({"patient": did, "delegates": found}, text)
+    return Answer({"patient": did, "delegates": msgspec.to_builtins(found)}, text)
 
 
 @patient.command("represented-by", example="caretrace patient represented-by dora --node east")
@@ -310,10 +323,10 @@ def delegates(session: Session, who: str) -> Answer:
 def represented_by(session: Session, who: str) -> Answer:
     """List the patients for whom somebody may act now, and how many requests are waiting for an answer."""
     did = find_did(session, who)
-    fields = fetch_all(session, f"/v1/people/{quote(did)}/represented", "patients", "after")
+    page, fields = ask(session, REPRESENTED, OfPerson(did))
     rows = [
-        [session.wallet.shown(str(each["patient"])), each["member"], each["scopes"], each["until"], each["requests"]]
-        for each in part_of(fields, "patients", list[Json])
+        [session.wallet.shown(each.patient), each.member, each.scopes, each.until, each.requests]
+        for each in page.patients
     ]
     text = table(["PATIENT", "HOSPITAL", "MAY", "UNTIL", "REQUESTS"], rows, "they act for nobody")
     return Answer({"delegate": did} | fields, text)
@@ -324,10 +337,6 @@ def represented_by(session: Session, who: str) -> Answer:
 
 
 _guardian = click.option("--guardian", metavar="WHO", required=True, help="The guardian: a registered person.")
-
-
-class _Signature(msgspec.Struct):
-    signature: Hex
 
 
 @patient.command(
@@ -358,7 +367,7 @@ def appoint_guardian(
     until_s: int,
     second: str | None,
     file: Path | None,
-    seen: str | None,
+    seen: IdentityEvidence | None,
     checked_by: str | None,
     yes: bool,
 ) -> Answer:
@@ -386,10 +395,11 @@ def appoint_guardian(
         session.member_of(encode_did(did))
     arguments = AppointGuardian(patient, delegate, tuple(dict.fromkeys(scopes)), until_s)
     if second is None or file is None:
+        assert seen is not None, "the options are checked above"
         child = unclaimed.find_file(session, encode_did(patient))
         unclaimed.require_alone(child)
         question = "" if yes else f"May {guardian} act for this patient"
-        unclaimed.note_check(session, child, delegate, seen or "", checked_by or "", question)
+        unclaimed.note_check(session, child, delegate, seen, checked_by or "", question)
         return write(session, None, "identity.appoint_guardian", arguments, _appointed, sponsored=True)
     body = make_body(session, second, signers, "identity.appoint_guardian", arguments, LIFETIME_S_MAX)
     unclaimed.attest(session, body, file)
@@ -413,9 +423,9 @@ def confirm_guardian(session: Session, file: Path, yes: bool) -> Answer:
         raise CareTraceError("second.not_yours", detail, exit_code=Exit.REFUSED)
     if not yes:
         _ask_court(session, call)
-    second = session.node.post_msgpack("/v1/sponsor", [call.body_bytes, [first]], _Signature).signature
+    second = session.node.post_msgpack("/v1/sponsor", [call.body_bytes, [first]], MemberSignature).signature
     started = time.monotonic()
-    send(session, call.body_bytes, [first, bytes.fromhex(second)])
+    send(session, call.body_bytes, [first, from_hex(second)])
     return answer(session, call.id.hex(), started, _appointed)
 
 
@@ -469,12 +479,6 @@ def end_guardianship(session: Session, patient_name: str, guardian: str) -> Answ
 # --- Links ------------------------------------------------------------------------------------------------------------
 
 
-class _LinkedPerson(msgspec.Struct):
-    member: str
-    sealing_key: Hex
-    delegates: list[Json] = []
-
-
 _other_keys = click.option("--with", "other", metavar="NAME", required=True, help="The other keys, such as pia@south.")
 _linking_patient = click.option("--as", "who", metavar="NAME", required=True, help="The patient.")
 
@@ -512,13 +516,12 @@ def link(session: Session, who: str, other: str) -> Answer:
 
 def _link_readers(session: Session, patient: bytes) -> list[bytes]:
     """Return the keys of the patient, of their own hospital, and of those who act for them."""
-    person = session.node.get(f"/v1/people/{quote(encode_did(patient))}", _LinkedPerson)
-    keys = {part_of(each, "name", str): part_of(each, "encryption_key", Hex) for each in session.members()}
-    acting = [part_of(each, "delegate", str) for each in person.delegates]
-    delegates = [session.node.get(f"/v1/people/{quote(did)}", _LinkedPerson, keys="true").sealing_key for did in acting]
+    person = person_of(session, encode_did(patient))
+    keys = {each.name: each.encryption_key for each in current_members(session)}
+    delegates = [person_of(session, each.delegate, only_keys=True).sealing_key for each in person.delegates or ()]
     member = session.present_name(person.member)
     hospital = [keys[member]] if member in keys else []
-    return [bytes.fromhex(reader) for reader in [person.sealing_key, *hospital, *delegates][:LINK_READERS]]
+    return [from_hex(reader) for reader in [person.sealing_key, *hospital, *delegates][:LINK_READERS]]
 
 
 @patient.command("links", example="caretrace patient links pia --as pia --node north")

@@ -2,12 +2,13 @@
 
 from dataclasses import replace
 from typing import Any
-from urllib.parse import quote
 
 import click
+import msgspec
 
+from caretrace.answers.people import Recovery
 from caretrace.client.errors import CareTraceError
-from caretrace.client.http import Json, part_of
+from caretrace.client.http import Json, from_hex
 from caretrace.client.lookup import find_did
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -27,9 +28,9 @@ from caretrace.protocol.people import (
     StartRecovery,
 )
 from cli.command import Answer, Noun
-from cli.commands.key import KeyHolder, give_key
+from cli.commands.key import give_key
 from cli.layout import facts, table
-from cli.lookup import with_names
+from cli.lookup import person_of, with_names
 from cli.options import concerned, reading, restricting, signing, writing
 from cli.writing import AnswerFields, write
 
@@ -70,27 +71,28 @@ def choose_helpers(session: Session, parties: tuple[str, ...], who: str | None) 
 def show_recovery(session: Session, patient: str) -> Answer:
     """Show whom a patient has chosen, and pending recoveries."""
     did = find_did(session, patient)
-    found = session.node.get(f"/v1/people/{quote(did)}", KeyHolder).recovery
-    fields = {"patient": did, **(found or {"parties": [], "under_way": []})}
-    wallet = with_names(session, part_of(fields, "parties", list[str]))
-    people = wallet.named({"patient": did, "parties": fields["parties"]})
+    found = person_of(session, did).recovery or None
+    parties, under_way = (found.parties, found.under_way) if found else ([], [])
+    fields = {"patient": did, **(msgspec.to_builtins(found) or {"parties": [], "under_way": []})}
+    wallet = with_names(session, parties)
+    people = wallet.named({"patient": did, "parties": parties})
     rows = [
         [
-            wallet.shown(encode_did(bytes.fromhex(each["new_key"]))),
-            wallet.shown(each["started_by"]),
-            each["confirmed_by"] and wallet.shown(each["confirmed_by"]),
-            *(each["finishes"], each["ends"]),
+            wallet.shown(encode_did(from_hex(each.new_key))),
+            wallet.shown(each.started_by),
+            each.confirmed_by and wallet.shown(each.confirmed_by),
+            *(each.finishes, each.ends),
         ]
-        for each in part_of(fields, "under_way", list[Json])
+        for each in under_way
     ]
     columns = ["NEW KEY", "STARTED BY", "CONFIRMED BY", "READY AT", "EXPIRES"]
     text = f"{facts(people.items())}\n\n{table(columns, rows, 'nobody is replacing the key')}"
     return Answer(fields, text, shared_hospital_note(found))
 
 
-def shared_hospital_note(recovery: Json | None) -> str:
+def shared_hospital_note(recovery: Recovery | None) -> str:
     """Warn a patient if their helpers cannot replace a lost key any more; empty if they can."""
-    if not recovery or not (member := recovery.get("shared_hospital")):
+    if not recovery or not (member := recovery.shared_hospital):
         return ""
     return (
         f"warning: all helpers belong to {member} now, so they cannot replace a lost key. "
@@ -121,10 +123,11 @@ def _second_step(session: Session, key: Key, patient: str, new_key: str) -> str:
     By mistake, both people may name the key. Nobody has confirmed it then, and the seven days never begin.
     """
     try:
-        found = session.node.get(f"/v1/people/{quote(patient)}", KeyHolder).recovery or {}
+        found = person_of(session, patient).recovery
     except CareTraceError:
-        found = {}  # The recovery has started, so an error here must not look as if it had not.
-    others = {each["started_by"] for each in found.get("under_way", []) if each["new_key"] == parse_did(new_key).hex()}
+        found = None  # The recovery has started, so an error here must not look as if it had not.
+    under_way = found.under_way if found else []
+    others = {each.started_by for each in under_way if each.new_key == parse_did(new_key).hex()}
     others.discard(encode_did(key.did))
     confirm = f"caretrace patient recover confirm {patient} --new-key {new_key} --as"
     if others:

@@ -6,27 +6,37 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, TypeVar, get_args
-from urllib.parse import quote
 
 import click
-import msgspec
 
+from caretrace.answers.ledger import MemberSignature
+from caretrace.answers.patient_names import FileRegistration, PatientFile, PatientMatches
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
-from caretrace.client.http import Hex, Json, part_of
-from caretrace.client.lookup import find_did
+from caretrace.client.http import Json, as_answer, from_hex
+from caretrace.client.lookup import ask, find_did
 from caretrace.client.sending import make_body, read_draft, send, write_draft
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
+from caretrace.operations.operation import NoQuestion, OfPatient
+from caretrace.operations.patient_names import (
+    CHANGE_OBJECTION,
+    NOTE_CHECK,
+    OBJECTIONS,
+    PATIENT_FILE,
+    CheckedIdentity,
+    ObjectionChange,
+)
 from caretrace.protocol.people import FinishRecovery, IdentityEvidence
 from caretrace.protocol.transaction import LIFETIME_S_MAX, sign_body
 from cli.command import Answer, Verb
 from cli.commands.key import give_key
 from cli.layout import facts, printable, table
+from cli.lookup import member_named, person_of
 from cli.options import FILE, any_case, reading, signing, user_name
+from cli.summary import Summary
 from cli.writing import answer, confirm_second, write
 
-_FILES = "/v1/patient-files"
 _ONLY_GUARD = "Your check of the person's identity is the only guard against an impostor"
 _STILL_OBJECTED = (
     "The patient's objection stays in force: no emergency or declared treatment opens this file, and nothing is copied "
@@ -36,24 +46,13 @@ _STILL_OBJECTED = (
 F = TypeVar("F", bound=Callable[..., Any])
 
 
-class _File(msgspec.Struct, kw_only=True):
-    patient: str
-    unclaimed: bool
-    second_member_needed: bool
-    objected: bool
-    name: str | None
-    birth_date: str | None
-    number: str | None
-
-
-class _Signature(msgspec.Struct):
-    signature: Hex
-
-
 def register_without_key(session: Session, number: str) -> Answer:
     """Have the node register the patient with a number, unless they have a file."""
-    found = session.node.post(_FILES, {"numbers": [number]}, Json)
-    return Answer(found, facts(found.items()), "" if found["new"] else "this patient had a file already")
+    fields = session.node.post("/v1/patient-files", {"numbers": [number]}, Json)
+    found = as_answer(fields, FileRegistration)
+    sentence = f"The patient with the number {number} has a file{' without a key' * found.unclaimed}."
+    done = Answer(fields, facts(fields.items()), "" if found.new else "this patient had a file already")
+    return done.summarised(lambda: Summary(sentence, [found.patient]))
 
 
 # --- Objections -------------------------------------------------------------------------------------------------------
@@ -69,30 +68,30 @@ def object_to_file(session: Session, number: str, withdraw: bool) -> Answer:
     If it has done so already, no emergency finds the file by name, and this hospital releases none of its records.
     A claim of the file does not end the objection.
     """
-    done = session.node.post(f"{_FILES}/objections", {"number": number, "withdraw": withdraw, "by": user_name()}, Json)
-    text = f"{'withdrawn' if withdraw else 'noted'} for {printable(done['number'])}"
+    done, fields = ask(session, CHANGE_OBJECTION, ObjectionChange(number, withdraw, user_name()))
+    text = f"{'withdrawn' if withdraw else 'noted'} for {printable(done.number)}"
     if withdraw:
         note = ""
-    elif done["unclaimed"]:
-        note = f"the file {done['patient']} exists, and is now closed; the patient can claim it, and ask for erasure"
-    elif done.get("closed"):
-        note = f"the file {done['patient']} is now closed, except to the patient and those whom they let in from now on"
-    elif done["patient"]:
+    elif done.unclaimed:
+        note = f"the file {done.patient} exists, and is now closed; the patient can claim it, and ask for erasure"
+    elif done.closed:
+        note = f"the file {done.patient} is now closed, except to the patient and those whom they let in from now on"
+    elif done.patient:
         note = "this patient has a key, so the objection changes nothing; they can use caretrace consent exclude"
     else:
-        note = "" if done["known"] else "the node does not know this number yet: check that it is typed correctly"
-    if done.get("kept_by") == []:
+        note = "" if done.known else "the node does not know this number yet: check that it is typed correctly"
+    if "kept_by" in fields and not done.kept_by:  # Older nodes send no copies.
         note += "\nno other member has a copy of this yet: make a backup now, or a restoration may undo it"
-    return Answer(done, text, note.strip())
+    return Answer(fields, text, note.strip()).summarised(lambda: Summary(f"The objection is {text}."))
 
 
 @click.command("objections", cls=Verb, example="caretrace patient objections --node north")
 @reading
 def objections(session: Session) -> Answer:
     """List the numbers of the patients who want no file without a key."""
-    found = session.node.get(f"{_FILES}/objections", Json)
-    rows = [[each["number"], each["time"], each["by"]] for each in part_of(found, "objections", list[Json])]
-    return Answer(found, table(["NUMBER", "NOTED", "BY"], rows, "nobody has objected"))
+    found, fields = ask(session, OBJECTIONS, NoQuestion())
+    rows = [[each.number, each.time, each.by] for each in found.objections]
+    return Answer(fields, table(["NUMBER", "NOTED", "BY"], rows, "nobody has objected"))
 
 
 # --- Checks of identity -----------------------------------------------------------------------------------------------
@@ -109,29 +108,30 @@ def checking(*, required: bool) -> Callable[[F], F]:
     return lambda command: options[0](options[1](options[2](command)))
 
 
-def find_file(session: Session, typed: str) -> _File:
+def find_file(session: Session, typed: str) -> PatientFile:
     """Return the file of a patient who is given by DID, or by the hospital's number."""
     if not is_did(typed):
         search = {"number": typed, "by": user_name()}
-        found = part_of(session.node.post("/v1/patient-names/find", search, Json), "patients", list[Json])
-        dids = [each["patient"] for each in found if each["patient"]]
+        found = session.node.post("/v1/patient-names/find", search, PatientMatches).patients
+        dids = [each.patient for each in found if each.patient]
         if len(dids) != 1:
             detail = f"{len(dids) or 'no'} registered patients have the number {typed}"
             raise CareTraceError("patient.unknown", detail, exit_code=Exit.NOT_FOUND, hint="caretrace patient find")
         typed = dids[0]
-    return session.node.get(_FILES, _File, patient=find_did(session, typed))
+    return ask(session, PATIENT_FILE, OfPatient(find_did(session, typed)))[0]
 
 
-def note_check(session: Session, file: _File, key: bytes, seen: str, checked_by: str, question: str) -> None:
+def note_check(
+    session: Session, file: PatientFile, key: bytes, seen: IdentityEvidence, checked_by: str, question: str
+) -> None:
     """Show whose file it is, ask the ``question`` unless it is empty, and have the node store the check."""
     if question and file.unclaimed:
         told = {"name": file.name, "born": file.birth_date, "number": file.number, "file": file.patient}
         confirm_second(told, f"{_ONLY_GUARD}. {question}")
-    check = {"patient": file.patient, "key": encode_did(key), "evidence": seen, "by": checked_by}
-    session.node.post(f"{_FILES}/checks", check, Json)
+    ask(session, NOTE_CHECK, CheckedIdentity(file.patient, encode_did(key), seen, checked_by))
 
 
-def require_alone(file: _File) -> None:
+def require_alone(file: PatientFile) -> None:
     """Refuse before anybody is asked, if one hospital cannot give this file away."""
     if file.second_member_needed:
         code, detail = "identity.second_member_needed", "another hospital has this patient's file, or records of them"
@@ -143,9 +143,9 @@ def require_alone(file: _File) -> None:
 @reading
 def checks(session: Session, patient: str) -> Answer:
     """List who at this hospital has checked the people who got a file that had no key."""
-    found = session.node.get(_FILES, Json, patient=find_file(session, patient).patient)
-    rows = [[each[name] for name in ("time", "by", "evidence", "key")] for each in part_of(found, "checks", list[Json])]
-    return Answer(found, table(["TIME", "CHECKED BY", "SEEN", "KEY OR GUARDIAN"], rows, "nobody was checked here"))
+    found, fields = ask(session, PATIENT_FILE, OfPatient(find_file(session, patient).patient))
+    rows = [[each.time, each.by, each.evidence, each.key] for each in found.checks]
+    return Answer(fields, table(["TIME", "CHECKED BY", "SEEN", "KEY OR GUARDIAN"], rows, "nobody was checked here"))
 
 
 # --- Claims -----------------------------------------------------------------------------------------------------------
@@ -169,7 +169,7 @@ def claim(
     session: Session,
     patient: str,
     who: str,
-    seen: str,
+    seen: IdentityEvidence,
     checked_by: str,
     yes: bool,
     second: str | None,
@@ -214,7 +214,9 @@ def claim(
 @_new_key
 @checking(required=True)
 @signing
-def confirm_claim(session: Session, draft: Path, who: str, seen: str, checked_by: str, yes: bool) -> Answer:
+def confirm_claim(
+    session: Session, draft: Path, who: str, seen: IdentityEvidence, checked_by: str, yes: bool
+) -> Answer:
     """Sign the claim of a file as the second hospital, and send it. The patient brings the file and their new key.
 
     Check the person's identity yourself: these two checks are the only guard against an impostor.
@@ -231,9 +233,9 @@ def confirm_claim(session: Session, draft: Path, who: str, seen: str, checked_by
         file = find_file(session, encode_did(did))
         note_check(session, file, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
         signatures = [sign_body(call.body_bytes, session.open(key)["signing"]), first]
-        last = session.node.post_msgpack("/v1/sponsor", [call.body_bytes, signatures], _Signature).signature
+        last = session.node.post_msgpack("/v1/sponsor", [call.body_bytes, signatures], MemberSignature).signature
         started = time.monotonic()
-        send(session, call.body_bytes, [*signatures, bytes.fromhex(last)])
+        send(session, call.body_bytes, [*signatures, from_hex(last)])
         return answer(session, call.id.hex(), started, lambda _: {}).fields
 
     return give_key(session, key, did, finish)
@@ -242,7 +244,7 @@ def confirm_claim(session: Session, draft: Path, who: str, seen: str, checked_by
 def _require_unused(session: Session, key: Key, patient: bytes) -> None:
     """Refuse a key that is somebody's, before a check is noted and a second hospital is asked."""
     try:
-        owner = session.node.get(f"/v1/people/{quote(encode_did(key.signing_key))}", Json, keys="true")["did"]
+        owner = person_of(session, encode_did(key.signing_key), only_keys=True).did
     except CareTraceError as error:
         if error.code != "identity.unknown":
             raise
@@ -266,11 +268,11 @@ def attesting_keys(session: Session, second: str) -> list[bytes]:
     """Return the service keys of this node's member, and of the one that signs after it."""
     if second == session.status.member:
         raise CareTraceError("guardian.members", f"{second} is the hospital that signs first", hint="--second MEMBER")
-    other = part_of(session.node.get(f"/v1/members/{quote(second)}", Json), "service_key", Hex)
-    return [bytes.fromhex(session.status.service_key), bytes.fromhex(other)]
+    other = member_named(session, second).service_key
+    return [from_hex(session.status.service_key), from_hex(other)]
 
 
 def attest(session: Session, body: bytes, draft: Path) -> None:
     """Have this node's member sign a call as the first of two, and write it to a file."""
-    signature = session.node.post_msgpack("/v1/guardians/attest", body, _Signature).signature
-    write_draft(draft, body, bytes.fromhex(signature))
+    signature = session.node.post_msgpack("/v1/guardians/attest", body, MemberSignature).signature
+    write_draft(draft, body, from_hex(signature))

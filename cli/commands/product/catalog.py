@@ -9,9 +9,12 @@ from typing import NamedTuple
 import click
 import msgspec
 
-from caretrace.answers.product import NAME_CHARS_MAX, Catalog, CatalogChanges, Product
+from caretrace.answers.product import NAME_CHARS_MAX, CatalogChanges, Product
 from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.lookup import ask
 from caretrace.client.session import Session
+from caretrace.operations.operation import NoQuestion
+from caretrace.operations.product import CATALOG
 from caretrace.protocol import gs1
 from cli.command import Answer, Verb
 from cli.import_files import Part, files_in, named_columns, read_parts, unreadable
@@ -187,6 +190,6 @@ def import_products(session: Session, file: Path, columns: Sequence[str], replac
 @reading
 def names(session: Session) -> Answer:
     """List the names and strengths that product import has stored."""
-    catalog = session.node.get("/v1/products/catalog", Catalog)
+    catalog, fields = ask(session, CATALOG, NoQuestion())
     rows = [[each.gtin, each.name, each.strength] for each in catalog.products]
-    return Answer(msgspec.to_builtins(catalog), table(("GTIN", "NAME", "STRENGTH"), rows, "no products have a name"))
+    return Answer(fields, table(("GTIN", "NAME", "STRENGTH"), rows, "no products have a name"))

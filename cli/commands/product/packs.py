@@ -15,10 +15,12 @@ from unicodedata import combining, normalize
 from urllib.parse import quote
 
 import click
-import msgspec
 
+from caretrace.answers.product import Barcode
 from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.lookup import ask
 from caretrace.client.session import Session
+from caretrace.operations.product import BARCODE, ScannedText
 from caretrace.protocol import gs1
 from caretrace.protocol.barcodes import exact_readings, read_carrier, read_epc
 from caretrace.protocol.gs1 import Gs1Error, days_meant
@@ -100,18 +102,6 @@ class GuessedPack(One):
     __slots__ = ()
 
 
-class _Barcode(msgspec.Struct, kw_only=True):
-    """What a barcode says, and which scanner setting to change if the node had to correct it."""
-
-    gtin: str | None
-    serial: str | None
-    lot: str | None
-    expiry: str | None
-    fault: str = ""
-    detail: str = ""
-    hint: str = ""
-
-
 def one_pack(function: Function) -> Function:
     """Add the options for one pack to a command, which gets it as ``pack``."""
     return one_device(function, needs_serial=True)
@@ -136,7 +126,7 @@ def one_device(function: Function, *, needs_serial: bool = False) -> Function:
             def read(session: Session) -> One:
                 named = _read_barcode(session, udi)
                 pack = _checked_pack(named.gtin, named.serial, named.lot, named.expiry, needs_serial=needs_serial)
-                return pack if named.fault in ("", "scan.separators") else GuessedPack(*pack)
+                return pack if not named.fault or named.fault == "scan.separators" else GuessedPack(*pack)
 
             return function(*positional, pack=AtNode(read), **values)
         pack = _checked_pack(gtin, serial, lot, expiry, needs_serial=needs_serial)
@@ -154,7 +144,7 @@ def _checked_pack(
     return One(gtin, serial, lot, expiry)
 
 
-def _read_barcode(session: Session, text: str) -> _Barcode:
+def _read_barcode(session: Session, text: str) -> Barcode:
     """Have the node read a barcode: it can correct what a scanner changed, and says so on standard error.
 
     Raises:
@@ -162,13 +152,13 @@ def _read_barcode(session: Session, text: str) -> _Barcode:
         Gs1Error: the same, from a node of an earlier release.
     """
     try:
-        told = session.node.get("/v1/products/barcode", _Barcode, text=text)
+        told, _ = ask(session, BARCODE, ScannedText(text))
     except CareTraceError as error:
         if error.code != "http.no_such_path":
             raise
         # A node of release 0.1.0 reads no barcodes: only what arrived unchanged can be read here.
         named = read_carrier(text).get
-        return _Barcode(gtin=named("01"), serial=named("21"), lot=named("10"), expiry=named("17"))
+        return Barcode(gtin=named("01"), serial=named("21"), lot=named("10"), expiry=named("17"))
     if told.detail:
         click.echo(printable(f"the barcode was read, but {told.detail}\n  try: {told.hint}"), err=True)
     return told

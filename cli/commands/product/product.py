@@ -16,7 +16,7 @@ import msgspec
 
 from caretrace.answers import product as answers
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Hex, Json, part_of
+from caretrace.client.http import Json, as_answer, from_hex, part_of
 from caretrace.client.lookup import ask, find_did, find_id, said_long_ago
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
@@ -292,29 +292,31 @@ def _look_up_pack(session: Session, pack: One, *, in_hand: bool = True) -> tuple
     """
     guessed = "true" if isinstance(pack, GuessedPack) else None
     fields = session.node.get(pack.path, Json, exp=pack.expiry, guessed=guessed, in_hand=None if in_hand else "false")
-    proof = None if fields.get("proof") is None else bytes.fromhex(part_of(fields, "proof", Hex))
+    told = as_answer(fields, answers.PackVerdict)
+    proof = from_hex(told.proof) if told.proof else None
     fields.pop("proof", None)
     proven = None if proof is None else verify_product_proof(proof, session.genesis, session.epochs)
-    require_proven(pack, fields, proven)
+    require_proven(pack, told, proven)
     fields["proven"] = proven is not None
     if proven is None:
         word = "no: no node can prove that a pack does not exist. Ask the node of another member too"
-        return _verdict_answer(fields, word, "", Exit.UNVERIFIED), None
+        return _verdict_answer(told, fields, word, "", Exit.UNVERIFIED), None
     doubt = said_long_ago(proven.time_ms, session.genesis)
     fields |= {"height": proven.height, "time": rfc3339(proven.time_ms), "current": not doubt}
-    is_sound = proven.verdict == fields["verdict"] == "genuine" and not doubt
+    is_sound = proven.verdict == told.verdict == "genuine" and not doubt
     word = f"yes: the ledger said so at {fields['time']}, after block {proven.height}"
-    if fields["verdict"] != proven.verdict == "genuine":
+    if told.verdict != proven.verdict == "genuine":
         word = f"only the number: the ledger had it at {fields['time']}, after block {proven.height}"
-    failure = Exit.USAGE if fields["verdict"] == "scan-again" else Exit.UNVERIFIED
-    return _verdict_answer(fields, word, doubt, Exit.OK if is_sound else failure), proof
+    failure = Exit.USAGE if told.verdict == "scan-again" else Exit.UNVERIFIED
+    return _verdict_answer(told, fields, word, doubt, Exit.OK if is_sound else failure), proof
 
 
 def _look_up_lot(session: Session, pack: One, *, in_hand: bool) -> tuple[Answer, bytes | None]:
     """Do the same for a pack of which only the lot is known. The proof shows manufacturer, expiry and recall."""
     asked = {"guessed": isinstance(pack, GuessedPack), "in_hand": in_hand, "exp": pack.expiry}
     fields = session.node.get("/v1/products/lot-verdict", Json, gtin=pack.gtin, lot=pack.lot, **asked)
-    proof = bytes.fromhex(part_of(fields, "proof", Hex))
+    told = as_answer(fields, answers.LotVerdict)
+    proof = from_hex(told.proof)
     del fields["proof"]
     lot, header = verify_lot_proof(proof, gs1.gtin(pack.gtin), gs1.lot(pack.lot or ""), session.genesis, session.epochs)
     is_usable = (
@@ -323,9 +325,9 @@ def _look_up_lot(session: Session, pack: One, *, in_hand: bool) -> tuple[Answer,
         and lot.expiry_s >= header.time_ms // 1000
         and (pack.expiry is None or is_expiry(pack.expiry, lot.expiry_s))
     )
-    if not is_usable and fields["verdict"] in ("genuine", "serial-needed"):
-        raise _unproven(f"the node says {fields['verdict']}, but its proof says that the lot must not be used")
-    if lot is not None and (fields.get("maker"), _seconds(fields.get("expiry"))) != (
+    if not is_usable and told.verdict in ("genuine", "serial-needed"):
+        raise _unproven(f"the node says {told.verdict}, but its proof says that the lot must not be used")
+    if lot is not None and (told.maker, _seconds(told.expiry)) != (
         lot.member,
         min(lot.expiry_s, _LAST_S),
     ):
@@ -333,33 +335,35 @@ def _look_up_lot(session: Session, pack: One, *, in_hand: bool) -> tuple[Answer,
     doubt, time = said_long_ago(header.time_ms, session.genesis), rfc3339(header.time_ms)
     fields |= {"proven": True, "height": header.height, "time": time, "current": not doubt}
     word = f"only the lot, as it was at {time}, after block {header.height}. No single pack was checked"
-    failure = Exit.USAGE if fields["verdict"] in ("scan-again", "serial-needed") else Exit.UNVERIFIED
-    exit_code = Exit.OK if fields["verdict"] == "genuine" and not doubt else failure
-    return _verdict_answer(fields, word, doubt, exit_code), proof
+    failure = Exit.USAGE if told.verdict in ("scan-again", "serial-needed") else Exit.UNVERIFIED
+    exit_code = Exit.OK if told.verdict == "genuine" and not doubt else failure
+    return _verdict_answer(told, fields, word, doubt, exit_code), proof
 
 
-def _verdict_answer(fields: Json, proven: str, doubt: str, exit_code: Exit) -> Answer:
-    to_do = _TO_DO.get(str(fields.get("answer"))) or _TO_DO.get(str(fields["verdict"]))
-    if fields.get("reason") == "decommissioned":
+def _verdict_answer(
+    told: answers.PackVerdict | answers.LotVerdict, fields: Json, proven: str, doubt: str, exit_code: Exit
+) -> Answer:
+    to_do = _TO_DO.get(told.answer or "") or _TO_DO.get(told.verdict)
+    if isinstance(told, answers.PackVerdict) and told.reason == "decommissioned":
         to_do = _TAKEN_OUT
     rest = {name: value for name, value in fields.items() if name not in _NOT_SHOWN | {"verdict"}}
-    text = facts([("verdict", fields["verdict"]), ("what to do", to_do), *rest.items(), ("proven", proven)])
+    text = facts([("verdict", told.verdict), ("what to do", to_do), *rest.items(), ("proven", proven)])
     advice = f" {to_do[0].upper()}{to_do[1:].rstrip('.')}." if to_do else ""
     summary = Summary(
-        f"Verdict: {fields['verdict']}.{advice}",
+        f"Verdict: {told.verdict}.{advice}",
         body=facts([*((name, value) for name, value in rest.items() if name != "answer"), ("proven", proven)]),
-        mark=Mark.GOOD if fields["verdict"] == "genuine" else Mark.BAD,
+        mark=Mark.GOOD if told.verdict == "genuine" else Mark.BAD,
     )
     return Answer(fields, text, doubt, exit_code).summarised(lambda: summary)
 
 
-def require_proven(pack: One, told: Json, proven: ProvenPack | None) -> None:
+def require_proven(pack: One, told: answers.PackVerdict, proven: ProvenPack | None) -> None:
     """Compare a node's answer about a pack with its proof. There is no proof that a pack is unknown.
 
     Raises:
         CareTraceError: the proof is missing, or does not match. It could be about another pack that is genuine.
     """
-    verdict = told.get("verdict")
+    verdict = told.verdict
     if proven is None:
         if verdict != "unknown":
             raise _unproven(f"the node says {verdict}, and sent no proof")
@@ -373,9 +377,9 @@ def require_proven(pack: One, told: Json, proven: ProvenPack | None) -> None:
         true_verdict = "wrong-expiry"
     if verdict != true_verdict and not (true_verdict == "genuine" and verdict in _DOUBTS):
         raise _unproven(f"the node says {verdict}, but its proof says {true_verdict}")
-    if (told.get("lot"), told.get("maker")) != (proven.lot, proven.maker):
+    if (told.lot, told.maker) != (proven.lot, proven.maker):
         raise _unproven("the node's proof has another lot or manufacturer than its answer")
-    if _seconds(told.get("expiry")) != min(proven.expiry_s, _LAST_S):
+    if _seconds(told.expiry) != min(proven.expiry_s, _LAST_S):
         raise _unproven("the node's proof has another expiry than its answer")
 
 
@@ -809,36 +813,27 @@ def follow(session: Session, who: str, hospital: str) -> Answer:
 
 
 def _implants_answer(session: Session, fields: Json) -> Answer:
+    found = as_answer(fields, answers.ImplantList)
     rows = [
         [
-            session.wallet.shown(str(each["patient"])) if each.get("patient") else None,
-            *map(each.get, ("gtin", "lot")),
-            f"{each['serial']} (not confirmed)"
-            if each.get("serial") and not each.get("scanned")
-            else each.get("serial"),
-            *map(each.get, ("hospital", "implanted")),
-            "possibly" if each.get("possibly") else each.get("recalled"),
+            session.wallet.shown(each.patient) if each.patient else None,
+            each.gtin,
+            each.lot,
+            f"{each.serial} (not confirmed)" if each.serial and not each.scanned else each.serial,
+            each.hospital,
+            each.implanted,
+            "possibly" if each.possibly else each.recalled,
         ]
-        for each in part_of(fields, "implants", list[Json])
+        for each in found.implants
     ]
     text = table(["PATIENT", "GTIN", "LOT", "SERIAL", "HOSPITAL", "IMPLANTED", "RECALLED"], rows, "no implants")
-    return Answer(fields, text, "" if fields.get("complete", True) else _NO_NOTES)
+    return Answer(fields, text, _NO_NOTES if found.complete is False else "")
 
 
 _NO_NOTES = (
     "the other hospital did not say which serial numbers were scanned, or which devices it knows only by lot. "
     "Releases up to 0.5.0 cannot. If it runs a newer one, try again"
 )
-
-
-class _Call(msgspec.Struct):
-    transaction: Hex
-    holding: str | None
-    quarantine: str | None
-
-
-class _Calls(msgspec.Struct):
-    calls: list[_Call]
 
 
 def _act(session: Session, name: str, wish: Mapping[str, Any], holding: str = "holding", **told: object) -> Answer:
@@ -854,7 +849,7 @@ def _act(session: Session, name: str, wish: Mapping[str, Any], holding: str = "h
     session.require_same_network()
     started = time.monotonic()
     given = {key: value for key, value in wish.items() if value is not None}
-    calls = session.node.post(f"/v1/products/acts/{name}", given, _Calls).calls
+    calls = session.node.post(f"/v1/products/acts/{name}", given, answers.SubmittedActs).calls
     if not calls:
         return Answer({"noted": True}, "noted at this member only; the ledger and its count of packs are unchanged")
     *others, last = calls
@@ -917,18 +912,20 @@ def statement(session: Session, pack: One, addresses: tuple[str, ...], **product
     pairs = [each.partition("=") for each in addresses]
     if bad := next((member for member, sign, _ in pairs if not sign), None):
         raise usage_error(f"{bad!r} names no address", "--address 'MEMBER=NAME, STREET, CITY'")
-    shown = session.node.get(pack.path, Json, proof=False, exp=pack.expiry)
-    steps = part_of(
-        session.node.get("/v1/products/trace", Json, gtin=pack.gtin, serial=pack.serial), "history", list[Json]
-    )
+    shown = session.node.get(pack.path, answers.PackVerdict, proof=False, exp=pack.expiry)
+    steps = ask(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))[0].history
     names = ("time", "from", "to", "documents", "transaction")
     # Goods that were sent back, or not accepted in time, have not changed hands.
-    changed = [step for step in steps if step.get("action") == "shipped" and not step.get("came_back")]
-    transfers = [{name: step.get(name) for name in names} for step in changed]
+    changed = [step for step in steps if step.action == "shipped" and not step.came_back]
+    transfers = [{name: msgspec.to_builtins(step).get(name) for name in names} for step in changed]
     information = {name: product[name] for name in _NOT_ON_LEDGER} | {
         "ndc": gs1.national_drug_code(pack.gtin),
-        **{name: shown.get(name) for name in ("gtin", "serial", "lot", "expiry", "verdict")},
-        "maker": next((step.get("member") for step in steps if step.get("action") == "commissioned"), None),
+        "gtin": shown.gtin,
+        "serial": shown.serial,
+        "lot": shown.lot,
+        "expiry": shown.expiry,
+        "verdict": shown.verdict,
+        "maker": next((step.member or None for step in steps if step.action == "commissioned"), None),
         "numberOfContainers": 1,
         "addresses": {member: address.strip() for member, _, address in pairs},
     }

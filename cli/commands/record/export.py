@@ -4,8 +4,9 @@ from pathlib import Path
 
 import click
 
+from caretrace.answers.record import Record
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json
+from caretrace.client.http import Json, as_answer
 from caretrace.client.lookup import find_did, find_id
 from caretrace.client.many_reads import ManyReads, WantedRecord
 from caretrace.client.provisions import category, purpose
@@ -60,11 +61,11 @@ def export_records(
     listed = list_records(session, did, **query)
     notes = printable("\n".join(listed.notes()))
     wanted = [
-        WantedRecord(str(each["record"]), str(each["custodian"]))
-        for each in listed.records
-        if each["newest"] == each["record"]
-        and each["servable"]
-        and (not named or named & set(each.get("categories") or [each["category"]]))
+        WantedRecord(each.record, each.custodian)
+        for each in as_answer(listed.records, list[Record])
+        if each.newest == each.record
+        and each.servable
+        and (not named or named & set(each.categories or [each.category]))
     ]
     if not wanted:
         raise CareTraceError("record.not_found", "there is no such record of this patient that can be read", hint=notes)

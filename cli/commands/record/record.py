@@ -16,10 +16,23 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from caretrace.answers.record import Correction, Record
+from caretrace.answers.record import (
+    Correction,
+    Erasure,
+    HolderAnswer,
+    MisfiledPage,
+    MisfiledRecord,
+    MixedUpRecord,
+    MixedUpRecords,
+    Record,
+    RecordReader,
+    RightFiling,
+    StoredFiling,
+    UnreadableRecord,
+)
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Hex, Json, part_of
-from caretrace.client.lookup import ask, fetch_state_receipt, find_did, find_dids, find_id
+from caretrace.client.http import Json, as_answer, from_hex, part_of
+from caretrace.client.lookup import ask, entries_of, fetch_state_receipt, find_did, find_dids, find_id
 from caretrace.client.provisions import category, sensitivity
 from caretrace.client.records import Deposited, deposit, follow_move, registered, upload
 from caretrace.client.sending import seal_text
@@ -29,7 +42,17 @@ from caretrace.client.wallet import Wallet
 from caretrace.client.writing import await_commit, commit_each
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.private_file import write_private
-from caretrace.operations.record import CORRECTION, CORRECTIONS, RECORD, CorrectionsQuestion, OneRecord
+from caretrace.operations.operation import NoQuestion, OfPatient
+from caretrace.operations.record import (
+    CORRECTION,
+    CORRECTIONS,
+    ERASURE,
+    ERASURES,
+    MIXED_UP_RECORDS,
+    RECORD,
+    CorrectionsQuestion,
+    OneRecord,
+)
 from caretrace.protocol.codec import encode
 from caretrace.protocol.codes import RETENTION_BASES
 from caretrace.protocol.emergency import SealedWords
@@ -61,7 +84,7 @@ from cli.command import Answer, Noun
 from cli.commands.record.options import adding_again, again_query
 from cli.consent_text import category_words
 from cli.layout import facts, in_local_time, is_brief, printable, short, table
-from cli.lookup import actor, whom_to_ask
+from cli.lookup import actor, member_named, whom_to_ask
 from cli.options import FILE, INPUT, concerned, deciding, reading, signing, writing
 from cli.progress import Progress
 from cli.summary import Mark, Summary, counted, listed, size, when
@@ -170,9 +193,9 @@ def list_records(session: Session, who: str, linked: bool) -> Answer:
     found = [record for each in lists for record in each.records]
     if linked or len(dids) > 1:
         # The wallet and the hospital may both know that two DIDs belong to the same patient.
-        found = list({str(each.get("record")): each for each in found}.values())
-        found.sort(key=lambda each: part_of(each, "height", int), reverse=True)
-    records = part_of({"records": found}, "records", list[Record])
+        found = list({as_answer(each, Record).record: each for each in found}.values())
+        found.sort(key=lambda each: as_answer(each, Record).height, reverse=True)
+    records = as_answer(found, list[Record])
     rows = [
         # Nodes of release 0.1.0 only send the main category.
         [each.record, each.categories or each.category, each.year, each.custodian, each.time, _standing(each)]
@@ -569,7 +592,7 @@ def _seal_reason(
 
 def _organisation(session: Session, member: str) -> bytes:
     """Return the organisation key of a member, which identifies it in sealed words."""
-    return bytes.fromhex(part_of(session.node.get(f"/v1/members/{quote(member)}", Json), "organisation_key", Hex))
+    return from_hex(member_named(session, member).organisation_key)
 
 
 @record.command(
@@ -632,25 +655,19 @@ def _reasons(session: Session, asked: Correction, who: str) -> Json:
 _DONE_MEANWHILE = ("record.amended_before", "record.erased")
 
 
-class _Filing(msgspec.Struct):
-    categories: list[str]
-    date: str | None
-    sensitivities: list[str] = []
-
-    def __str__(self) -> str:
-        return "; ".join(filter(None, (", ".join(self.categories), self.date, ", ".join(self.sensitivities))))
+def _filing_words(filing: StoredFiling) -> str:
+    labels = filing.sensitivities if isinstance(filing, RightFiling) else ()
+    return "; ".join(filter(None, (", ".join(filing.categories), filing.date, ", ".join(labels))))
 
 
-class _MisfiledRecord(msgspec.Struct, kw_only=True):
-    record: str
-    patient: str
-    type: str
-    wrong: list[str]
-    filed: _Filing
-    right: _Filing
-    guesses: list[str]
-    entered_in_error: bool
-    another_patient: bool
+class _Filed(StoredFiling):
+    sensitivities: tuple[str, ...] = ()  # Always empty, but a released field of the command's answer.
+
+
+class _MisfiledRecord(MisfiledRecord, kw_only=True):
+    """With the result of its correction."""
+
+    filed: _Filed
     corrected_by: str | None = None
     why_not: str | None = None
 
@@ -664,41 +681,18 @@ class _MisfiledRecord(msgspec.Struct, kw_only=True):
         return "; ".join(notes)
 
 
-class _ReviewPage(msgspec.Struct):
-    checked: int
-    records: list[_MisfiledRecord]
-    unreadable: list[Json]
-    next: str | None
-    patients: list[str] = []
-
-
-class _Mixup(msgspec.Struct, kw_only=True):
-    record: str
-    kind: str
-    other: str | None
-    why: str
-    labels: list[str]
-    sure: bool
-    corrected: bool
-
-    @property
-    def standing(self) -> str:
-        """Describe the result, or what a person has to do."""
-        if self.corrected or self.sure:
-            return "corrected" if self.corrected else "not corrected"
-        steps = {
-            "double": f"if it is one, add --correct --join {self.record}",
-            "moved": f"if it is the other patient's, add --correct --join {self.record}",
-            "merged": f"if they are several, add --correct --split {self.record}",
-            "outdated": "import the current export of its source",
-            "number": "check whose it is",
-            "erased": "tell the patient",
-        }
-        return steps.get(self.kind, "check it; see: caretrace record amend")
-
-
-class _Mixups(msgspec.Struct):
-    records: list[_Mixup]
+def _mixup_advice(mixup: MixedUpRecord) -> str:
+    if mixup.corrected or mixup.sure:
+        return "corrected" if mixup.corrected else "not corrected"
+    steps = {
+        "double": f"if it is one, add --correct --join {mixup.record}",
+        "moved": f"if it is the other patient's, add --correct --join {mixup.record}",
+        "merged": f"if they are several, add --correct --split {mixup.record}",
+        "outdated": "import the current export of its source",
+        "number": "check whose it is",
+        "erased": "tell the patient",
+    }
+    return steps.get(mixup.kind, "check it; see: caretrace record amend")
 
 
 @record.command(
@@ -732,22 +726,24 @@ def review(
     query = {"unstated": tuple(map(category, unstated))}
     if correct:
         session.require_same_network()
-    found, unreadable, checked = list[_MisfiledRecord](), list[Json](), 0
+    found, unreadable, checked = list[_MisfiledRecord](), list[UnreadableRecord](), 0
     following: str | None = ""
     with Progress("checked", "records") as progress:
         while following is not None:
-            page = session.node.get("/v1/misfiled-records", _ReviewPage, after=following or None, **query)
+            page = session.node.get("/v1/misfiled-records", MisfiledPage, after=following or None, **query)
+            records = msgspec.convert(page.records, list[_MisfiledRecord], from_attributes=True)
             if correct:
-                _refile(session, [each for each in page.records if each.wrong], query | {"by": by})
-            found += page.records
+                _refile(session, [each for each in records if each.wrong], query | {"by": by})
+            found += records
             unreadable += page.unreadable
             checked += page.checked
             patients.update(page.patients)
             progress.tell(checked)
             following = page.next
     mixups = [each for patient in sorted(patients) for each in _mixups(session, patient, correct, confirmed, by)]
-    fields = {"checked": checked, "records": msgspec.to_builtins(found), "unreadable": unreadable, "corrected": correct}
-    fields["mixed_up"] = msgspec.to_builtins(mixups)
+    fields = msgspec.to_builtins(
+        {"checked": checked, "records": found, "unreadable": unreadable, "corrected": correct, "mixed_up": mixups}
+    )
     failed = any(each.why_not for each in found) or (
         correct and any(each.sure and not each.corrected for each in mixups)
     )
@@ -755,10 +751,12 @@ def review(
     return Answer(fields, _review_text(found, mixups), notes, Exit.ERROR if failed else Exit.OK)
 
 
-def _mixups(session: Session, patient: str, correct: bool, confirmed: dict[str, list[str]], by: str) -> list[_Mixup]:
+def _mixups(
+    session: Session, patient: str, correct: bool, confirmed: dict[str, list[str]], by: str
+) -> list[MixedUpRecord]:
     if correct:
-        return session.node.send("/v1/mixed-up-records", _Mixups, patient=patient, by=by, **confirmed).records
-    return session.node.get("/v1/mixed-up-records", _Mixups, patient=patient).records
+        return session.node.send("/v1/mixed-up-records", MixedUpRecords, patient=patient, by=by, **confirmed).records
+    return ask(session, MIXED_UP_RECORDS, OfPatient(patient))[0].records
 
 
 def _refile(session: Session, records: Sequence[_MisfiledRecord], query: dict[str, Any]) -> None:
@@ -792,16 +790,18 @@ def _note_failure(record: _MisfiledRecord, error: CareTraceError) -> None:
     record.why_not = None if error.code in _DONE_MEANWHILE else f"{error.code}: {error.message}"
 
 
-def _review_text(found: Sequence[_MisfiledRecord], mixups: Sequence[_Mixup]) -> str:
-    rows = [[each.record, each.type, each.filed, each.right, each.standing] for each in found]
+def _review_text(found: Sequence[_MisfiledRecord], mixups: Sequence[MixedUpRecord]) -> str:
+    rows = [
+        [each.record, each.type, _filing_words(each.filed), _filing_words(each.right), each.standing] for each in found
+    ]
     filed = table(["RECORD", "TYPE", "FILED AS", "SHOULD BE", "NOTE"], rows, "every record is filed as it says")
-    more = [[each.record, each.kind, each.other or each.labels, each.why, each.standing] for each in mixups]
+    more = [[each.record, each.kind, each.other or each.labels, each.why, _mixup_advice(each)] for each in mixups]
     mixed_up = table(["RECORD", "MIXUP", "WITH", "WHY", "NOTE"], more, "") if mixups else ""
     return "\n\n".join(filter(None, (filed if found or not mixups else "", mixed_up)))
 
 
 def _review_notes(
-    found: Sequence[_MisfiledRecord], unreadable: Sequence[Json], correct: bool, *, is_mixed_up: bool
+    found: Sequence[_MisfiledRecord], unreadable: Sequence[UnreadableRecord], correct: bool, *, is_mixed_up: bool
 ) -> str:
     notes = []
     if not correct and (is_mixed_up or any(each.wrong for each in found)):
@@ -814,13 +814,6 @@ def _review_notes(
 
 
 # --- Erasing a record, or keeping it under a law ----------------------------------------------------------------------
-
-
-class _Record(msgspec.Struct):
-    custodian: str
-    category: str
-    year: int | None
-    versions: list[str]
 
 
 @record.command("erase", example="caretrace record erase r-mfrgg --as pia --node north")
@@ -841,7 +834,7 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
     --forget it removes these too, also of a record that is erased already. The record may then come back.
     """
     record, key = find_id(session, IdKind.RECORD, record_id), session.only_key(who)
-    known = session.node.get(f"/v1/records/{quote(record)}", _Record)
+    known = _fetch(session, record)
     versions = [record] if only else known.versions
     standing = {version: _erasure_status(session, version) for version in versions}
     asked = [version for version in versions if standing[version] == "not-requested"] or ([] if forget else [record])
@@ -869,13 +862,13 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
 def _require_custodian(session: Session, versions: list[str]) -> None:
     """Check before an erasure that the node has the digests of all versions."""
     for version in versions:
-        custodian = session.present_name(session.node.get(f"/v1/records/{quote(version)}", _Record).custodian)
+        custodian = session.present_name(_fetch(session, version).custodian)
         if custodian != session.status.member:
             hint = f"ask the node of {custodian}, and add --only for this version; nothing was erased"
             raise CareTraceError("access.not_custodian", f"only {custodian} can forget {version}", hint=hint)
 
 
-def _confirm_erasure(record: str, known: _Record, versions: int) -> None:
+def _confirm_erasure(record: str, known: Record, versions: int) -> None:
     told = {"record": record, "category": known.category, "year": known.year, "custodian": known.custodian}
     click.echo(f"{facts((told | {'versions to erase': versions}).items())}\n", err=True)
     if not click.confirm("Erase it permanently? Nobody can undo this", err=True):
@@ -883,7 +876,7 @@ def _confirm_erasure(record: str, known: _Record, versions: int) -> None:
 
 
 def _erasure_status(session: Session, record: str) -> str:
-    return part_of(session.node.get(f"/v1/records/{quote(record)}/erasure", Json), "status", str)
+    return ask(session, ERASURE, OneRecord(record))[0].status
 
 
 @record.command(
@@ -902,10 +895,10 @@ def erasure(session: Session, record_id: str, out: Path | None) -> Answer:
     says so.
     """
     record = find_id(session, IdKind.RECORD, record_id)
-    shown = session.node.get(f"/v1/records/{quote(record)}/erasure", Json)
+    found, shown = ask(session, ERASURE, OneRecord(record))
     if out is None:
         return Answer(shown, show_certificate(session.wallet, shown))
-    data = _fetch_certificate(session, IdKind.RECORD.parse(record), shown)
+    data = _fetch_certificate(session, IdKind.RECORD.parse(record), found)
     write_private(out, data, replace=True)
     fields = shown | {"file": str(out), "bytes": len(data)}
     return Answer(fields, show_certificate(session.wallet, fields))
@@ -918,16 +911,13 @@ def erasures(session: Session) -> Answer:
 
     The node erases them itself, unless a law delays it.
     """
-    member, found = session.status.member, list(session.node.entries("/v1/erasures", "erasures", "from"))
+    member, found = session.status.member, list(entries_of(session, ERASURES, NoQuestion(), Erasure))
     rows = []
-    for each in found:
-        holders = part_of(each, "holders", list[Json])
-        own = next(holder for holder in holders if member in (holder.get("member"), holder.get("present_member")))
-        rows.append(
-            [each.get("record"), each.get("requested") or "copy taken back", own.get("basis"), own.get("until")]
-        )
+    for each, _ in found:
+        own = next(holder for holder in each.holders if member in (holder.member, holder.present_member))
+        rows.append([each.record, each.requested or "copy taken back", own.basis, own.until])
     text = table(["RECORD", "ASKED FOR", "KEPT BECAUSE OF", "UNTIL"], rows, "nothing is to be erased")
-    return Answer({"member": member, "erasures": found}, text)
+    return Answer({"member": member, "erasures": [fields for _, fields in found]}, text)
 
 
 @record.command(
@@ -968,19 +958,19 @@ def retain(session: Session, record_id: str, basis: str, until_s: int) -> Answer
 # --- The certificate of an erasure ------------------------------------------------------------------------------------
 
 
-def _fetch_certificate(session: Session, record: bytes, shown: Json) -> bytes:
+def _fetch_certificate(session: Session, record: bytes, shown: Erasure) -> bytes:
     """Create the certificate for an erasure as a node has ``shown`` it, and verify it.
 
     Raises:
         CareTraceError: nobody has asked for the erasure, or it has more receipts than one file can contain.
         ReceiptError: a receipt of the node does not verify.
     """
-    if shown.get("transaction") is None:
+    if shown.transaction is None:
         raise CareTraceError("record.not_to_erase", "the patient has not asked for its erasure")
-    holders = part_of(shown, "holders", list[Json])
-    answers = [each.get("transaction") or (each.get("removed") or {}).get("transaction") for each in holders]
-    readings = [part_of(each, "transaction", str) for each in part_of(shown, "readers", list[Json])]
-    wanted = list(dict.fromkeys(str(each) for each in (shown["transaction"], *answers, *readings) if each))
+    holders = shown.holders
+    answers = [each.transaction or (each.removed and each.removed.transaction) for each in holders]
+    readings = [each.transaction for each in shown.readers or ()]
+    wanted = list(dict.fromkeys(str(each) for each in (shown.transaction, *answers, *readings) if each))
     if len(wanted) > RECEIPTS_MAX:
         raise CareTraceError(
             "certificate.too_large", f"a certificate can have at most {RECEIPTS_MAX} receipts, not {len(wanted)}"
@@ -1026,8 +1016,8 @@ def certified_fields(proven: ErasureProven) -> dict[str, Any]:
 
 def with_reader_names(session: Session, proven: Json) -> Json:
     """Add the names of the readers in a certificate, as far as the node knows them."""
-    shown = session.node.get(f"/v1/records/{quote(str(proven['record']))}/erasure", Json)
-    known = {each.get("transaction"): each for each in part_of(shown, "readers", list[Json])}
+    shown, _ = ask(session, ERASURE, OneRecord(proven["record"]))
+    known = {each.transaction: msgspec.to_builtins(each) for each in shown.readers or ()}
     # The node only adds names; the proven facts do not change.
     readers = [known.get(each["transaction"], {}) | each for each in part_of(proven, "readers", list[Json])]
     return proven | {"readers": readers}
@@ -1055,32 +1045,32 @@ def _removal(proven: Proven | None) -> dict[str, Any] | None:
     }
 
 
-def _holder_words(holder: Json, *, is_asked: bool) -> str:
-    if holder.get("removed"):
-        return f"removed at height {holder['removed'].get('height')}, never answered"
-    return str(holder.get("answer") or ("no answer yet" if is_asked else "not asked"))
+def _holder_words(holder: HolderAnswer, *, is_asked: bool) -> str:
+    if holder.removed:
+        return f"removed at height {holder.removed.height}, never answered"
+    return str(holder.answer or ("no answer yet" if is_asked else "not asked"))
 
 
 def show_certificate(wallet: Wallet, shown: Json) -> str:
     """Write an erasure for people: its result, each holder's answer, and who had read the record."""
     lists = {"holders", "readers"}
-    holders, readers = (part_of(shown, name, list[Json]) for name in ("holders", "readers"))
+    holders, readers = part_of(shown, "holders", list[HolderAnswer]), part_of(shown, "readers", list[RecordReader])
     answers = [
         [
-            each.get("member"),
+            each.member,
             _holder_words(each, is_asked=shown.get("requested") is not None),
-            each.get("destroyed"),
-            each.get("basis"),
-            each.get("until"),
+            each.destroyed,
+            each.basis,
+            each.until,
         ]
         for each in holders
     ]
     read = [
         [
-            each.get("time"),
-            actor(wallet, each.get("reader"), each.get("reader_name"), each.get("reader_role")),
-            each.get("hospital") or each.get("member"),
-            each.get("purpose"),
+            each.time,
+            actor(wallet, each.reader, each.reader_name, each.reader_role),
+            each.hospital or each.member,
+            each.purpose,
         ]
         for each in readers
     ]
@@ -1088,6 +1078,7 @@ def show_certificate(wallet: Wallet, shown: Json) -> str:
         (
             facts(wallet.named({name: value for name, value in shown.items() if name not in lists}).items()),
             table(["HOLDER", "ANSWER", "DESTROYED", "KEPT BECAUSE OF", "UNTIL"], answers, "no member holds it"),
-            table(["READ BEFORE", "BY", "AT", "FOR"], read, "nobody had read it") + whom_to_ask(readers),
+            table(["READ BEFORE", "BY", "AT", "FOR"], read, "nobody had read it")
+            + whom_to_ask(msgspec.to_builtins(readers)),
         )
     )

@@ -9,11 +9,10 @@ from pathlib import Path
 from typing import IO
 from urllib.parse import quote
 
-import msgspec
-
+from caretrace.answers.access import StudyView
 from caretrace.client.errors import CareTraceError, Exit, hint_for
 from caretrace.client.fetching import asked_again
-from caretrace.client.http import Hex, Json
+from caretrace.client.http import Json, from_hex
 from caretrace.client.reading import ContentDigest, StudyRead, Writable, decrypt_to
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -35,11 +34,6 @@ _BUILT_HERE = (
 _WITH_NAMES = (
     "This is the stored record, with its patient's name: the study's plan and the patient's consent permit it."
 )
-
-
-class _SealedView(msgspec.Struct):
-    sealed: Hex
-    served: Hex
 
 
 @dataclass
@@ -99,17 +93,17 @@ def _fetch_view(
     """Have a holder serve a study's permit. Return the proof of that, and the view that the holder has signed."""
     path = f"/v1/accesses/{quote(IdKind.ACCESS.id(permitted.access))}/view"
     try:
-        handed = asked_again(lambda: session.node.post(path, {}, _SealedView), session.timeout_s)
+        handed = asked_again(lambda: session.node.post(path, {}, StudyView), session.timeout_s)
     except CareTraceError as error:
         if error.code != "http.no_such_path":
             raise
         detail = f"the custodian gives studies only views, which the node of {session.status.member} cannot fetch"
         raise CareTraceError("study.view_only", detail, hint=hint_for("study.view_only")) from None
-    served = await_commit(session, handed.served, time.monotonic())
+    served = await_commit(session, from_hex(handed.served).hex(), time.monotonic())
     event = served.event(AccessServed)
     signers = (proven_service_key(session, each) for each in dict.fromkeys((event.custodian, permitted.custodian)))
     with opening():
-        sealed = bytes.fromhex(handed.sealed)
+        sealed = from_hex(handed.sealed)
         view = open_signed(secrets["sealing"], signers, session.genesis.chain_id, permitted.access, sealed, SingleView)
     if (event.access, view.commitment) != (permitted.access, commitment):
         raise CareTraceError("node.bad_answer", "the custodian served another access", exit_code=Exit.UNVERIFIED)

@@ -22,17 +22,20 @@ from urllib.parse import quote
 import msgspec
 
 from caretrace.answers.gaps import RecordGap
+from caretrace.answers.study import ExportHospitals, SealedExportStep
 from caretrace.client.errors import CareTraceError, Exit, hint_for
 from caretrace.client.fetching import asked_again
-from caretrace.client.http import Hex, Json, part_of
+from caretrace.client.http import Json, from_hex, part_of
+from caretrace.client.lookup import ask
 from caretrace.client.sending import require_protocol
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key
 from caretrace.client.writing import commit
 from caretrace.keys.private_file import write_private
+from caretrace.operations.study import STUDY, OneStudy
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, CohortPulled, PullCohort
+from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
 from cli.command import Answer
 from cli.commands.study.tables import NOTICE, DataSet
 from cli.layout import facts, printable
@@ -46,19 +49,6 @@ M = TypeVar("M", LinesWritten, Roll, Part)
 RESUME_MS = 11 * 3600 * 1000
 """Older parts are fetched again, because patients get new lines after 12 hours."""
 _STEPS = {LinesWritten: "lines", Roll: "roll", Part: "part"}
-
-
-class _Study(msgspec.Struct):
-    version: int
-    plan: Json
-
-
-class _Hospitals(msgspec.Struct):
-    hospitals: list[str]
-
-
-class _SealedAnswer(msgspec.Struct):
-    sealed: Hex
 
 
 class _Run(msgspec.Struct):
@@ -80,12 +70,12 @@ class _Members:
 
     def hospitals(self, *, is_new: bool) -> list[str]:
         """Return the hospitals that may have participants. For a new export, the node checks that enough take part."""
-        return self._session.node.get(self._path, _Hospitals, count="true" if is_new else None).hospitals
+        return self._session.node.get(self._path, ExportHospitals, count="true" if is_new else None).hospitals
 
     def fetch(self, member: str, form: type[M], nonce: bytes, **place: object) -> bytes:
         question = {"member": member, "step": _STEPS[form], "nonce": nonce.hex(), **place}
-        ask = partial(self._session.node.post, self._path, question, _SealedAnswer)
-        return bytes.fromhex(asked_again(ask, self._session.timeout_s).sealed)
+        ask = partial(self._session.node.post, self._path, question, SealedExportStep)
+        return from_hex(asked_again(ask, self._session.timeout_s).sealed)
 
     def open(self, member: str, sealed: bytes, form: type[M], nonce: bytes, place: int | str) -> M:
         about = (self._session.genesis.chain_id, IdKind.STUDY.parse(self._study))
@@ -218,7 +208,7 @@ def export(session: Session, key: Key, study: str, out: Path, *, only_withdrawal
 
 
 def _fetch(session: Session, key: Key, secrets: Mapping[str, bytes], members: _Members, data: DataSet) -> Json:
-    newest = session.node.get(f"/v1/studies/{quote(data.study)}", _Study)
+    newest, _ = ask(session, STUDY, OneStudy(data.study))
     data.require_version(newest.version)
     asked = commit(session, key, secrets, "study.pull", PullCohort(IdKind.STUDY.parse(data.study), EXPORT_PAGE))
     if asked.event(CohortPulled).version != newest.version:
@@ -240,8 +230,13 @@ def _fetch(session: Session, key: Key, secrets: Mapping[str, bytes], members: _M
     }
     if not last.items() <= first.items():
         raise _changed()
-    about = {"version": newest.version, "plan": newest.plan, "permitting": len(last), "incomplete": parts.incomplete}
-    criteria = len(part_of(newest.plan, "include", list[list[str]]))
+    about = {
+        "version": newest.version,
+        "plan": msgspec.structs.asdict(newest.plan or PLAIN_PLAN),
+        "permitting": len(last),
+        "incomplete": parts.incomplete,
+    }
+    criteria = len(part_of(msgspec.structs.asdict(newest.plan or PLAIN_PLAN), "include", list[list[str]]))
     patients = _unlocked(parts.patients(custodians), set(last), criteria)
     if criteria:
         patients = _at_least(session.genesis.parameters.study_count_min, patients, parts)

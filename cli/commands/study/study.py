@@ -14,10 +14,10 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from caretrace.answers.study import Study
+from caretrace.answers.study import Study, StudyResult
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
-from caretrace.client.http import Hex, Json, part_of
-from caretrace.client.lookup import ask, find_did, find_id
+from caretrace.client.http import Json, from_hex, part_of
+from caretrace.client.lookup import ask, entries_of, find_did, find_id
 from caretrace.client.provisions import category
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -25,7 +25,16 @@ from caretrace.client.wallet import Key
 from caretrace.client.writing import commit_each
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.operation import NoQuestion
-from caretrace.operations.study import ETHICS_BOARDS, STUDY, OneStudy
+from caretrace.operations.study import (
+    COHORT,
+    ETHICS_BOARDS,
+    PARTICIPATION,
+    RESULTS,
+    STUDIES,
+    STUDY,
+    OneParticipant,
+    OneStudy,
+)
 from caretrace.protocol.consent import Exclude, ExclusionSet, Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import (
@@ -57,6 +66,7 @@ from caretrace.protocol.study import (
 from cli.command import Answer, Noun
 from cli.commands.study.terms import duo_options, duo_term, mondo_term
 from cli.layout import facts, short, table
+from cli.lookup import person_of
 from cli.options import FILE, OnePerson, concerned, reading, restricting, signing, writing
 from cli.sealed_research import (
     closed_note,
@@ -99,12 +109,6 @@ _TEXT_LENGTH_MAX = 200
 
 signer_option = click.option("--as", "who", metavar="NAME", help="Who signs.  [the only key in the wallet]")
 patient_option = click.option("--patient", metavar="PATIENT", help="The patient.  [the signer]")
-
-
-class _Study(msgspec.Struct):
-    version: int
-    protocol: Hex
-    plan: Json | None = None
 
 
 @click.group(cls=Noun)
@@ -255,15 +259,15 @@ def approve(session: Session, study_id: str, protocol: Path, with_names: bool, w
     patients whose research rule matches.
     """
     found = find_id(session, IdKind.STUDY, study_id)
-    newest = session.node.get(f"/v1/studies/{quote(found)}", _Study)
+    newest, _ = ask(session, STUDY, OneStudy(found))
     digest = _digest_of(protocol)
     if digest.hex() != newest.protocol:
         detail = (
             f"{protocol} is not the protocol of version {newest.version}, whose SHA-256 is {newest.protocol[:16]}.."
         )
         raise CareTraceError("study.other_version", detail, hint="ask the researcher for the newest protocol")
-    shown = newest.plan or msgspec.structs.asdict(PLAIN_PLAN)
-    plan = part_of({"plan": [shown.get(name) for name in Plan.__struct_fields__]}, "plan", Plan)
+    shown = msgspec.structs.asdict(newest.plan or PLAIN_PLAN)
+    plan = part_of({"plan": [shown[name] for name in Plan.__struct_fields__]}, "plan", Plan)
     if plan.names and not with_names:
         raise usage_error("this study asks for records with names", "if the board has approved that, add --with-names")
     return write(
@@ -377,10 +381,10 @@ def list_studies(session: Session, limit: int) -> Answer:
     found = list(islice(all_studies(session), limit))
     rows = [
         [each.study, each.status, each.member, each.version, each.permission, each.categories, each.end, each.title]
-        for each in part_of({"studies": found}, "studies", list[Study])
+        for each, _ in found
     ]
     columns = ["STUDY", "STATUS", "MEMBER", "VERSION", "PERMISSION", "CATEGORIES", "END", "TITLE"]
-    return Answer({"studies": found}, table(columns, rows, "no studies"))
+    return Answer({"studies": [fields for _, fields in found]}, table(columns, rows, "no studies"))
 
 
 @study.command("show", example="caretrace study show s-mfrgg --node north")
@@ -416,10 +420,10 @@ def enrolled(session: Session, study_id: str, who: str | None) -> Answer:
     if who:
         fields = _participation(session, study_id, find_did(session, who))
         return Answer(fields, facts(fields.items()))
-    known = session.node.get(f"/v1/studies/{quote(find_id(session, IdKind.STUDY, study_id))}", Json)
+    found, known = ask(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
     names = ("study", "version", "status", "participants", "participants_below", "participants_estimated", "enrolling")
     fields = {name: known.get(name) for name in names}
-    return Answer(fields, facts(fields.items()), _ESTIMATED if fields["participants_estimated"] else "")
+    return Answer(fields, facts(fields.items()), _ESTIMATED if found.participants_estimated else "")
 
 
 def _participation(session: Session, study_id: str, patient: str) -> Json:
@@ -432,9 +436,7 @@ def _participation(session: Session, study_id: str, patient: str) -> Json:
                 return dict(msgspec.to_builtins(part))
             if not view.is_opened and not filed.is_named:
                 raise CareTraceError("seal.cannot_open", closed_note(file.member))
-    return session.node.get(
-        f"/v1/studies/{quote(find_id(session, IdKind.STUDY, study_id))}/participants/{quote(patient)}", Json
-    )
+    return ask(session, PARTICIPATION, OneParticipant(find_id(session, IdKind.STUDY, study_id), patient))[1]
 
 
 @study.command("boards", example="caretrace study boards --node north")
@@ -452,30 +454,6 @@ def boards(session: Session) -> Answer:
 _SEAL_BYTES = 48
 
 _researcher = click.option("--as", "who", metavar="NAME", help="The study's researcher.  [the only key in the wallet]")
-
-
-class _SealingKey(msgspec.Struct):
-    sealing_key: Hex
-
-
-class _Results(msgspec.Struct):
-    sha256: Hex
-    pointer: Hex
-    time: str
-
-
-class _Participant(msgspec.Struct):
-    results: _Results | None
-
-
-class _SealedResults(msgspec.Struct):
-    results: list[_Results]
-    next: int | None
-
-
-class _SealedLists(msgspec.Struct):
-    sealed: list[Hex]
-    missing: list[str]
 
 
 class _Cohort(NamedTuple):
@@ -563,11 +541,9 @@ def _pull(session: Session, key: Key, opened: Mapping[str, bytes], found: str) -
     named = [patient for page in pages for patient in page.event(CohortPulled).patients]
     if not is_sealing(session):
         return _Cohort(pages, named, {}, [])
-    lists = session.node.get(f"/v1/studies/{quote(found)}/cohort", _SealedLists)
+    lists, _ = ask(session, COHORT, OneStudy(found))
     with opening():
-        listed = [
-            each for sealed in lists.sealed for each in open_list(opened["sealing"], bytes.fromhex(sealed), study)
-        ]
+        listed = [each for sealed in lists.sealed for each in open_list(opened["sealing"], from_hex(sealed), study)]
     # A patient may have sealed their rule between the pull and their hospital's answer.
     named = list(dict.fromkeys([*named, *(each.patient for each in listed if each.is_named)]))
     return _Cohort(
@@ -641,7 +617,7 @@ def _chosen_cohort(session: Session, key: Key, study: str, to: tuple[str, ...]) 
 
 
 def _sealing_key(session: Session, patient: bytes) -> bytes:
-    return bytes.fromhex(session.node.get(f"/v1/people/{quote(encode_did(patient))}", _SealingKey).sealing_key)
+    return from_hex(person_of(session, encode_did(patient)).sealing_key)
 
 
 def _without_names(keys: Mapping[bytes, bytes], place: bytes, study: bytes, digest: bytes) -> list[ReturnSealedResults]:
@@ -667,8 +643,8 @@ def results(session: Session, study_id: str, who: str | None) -> Answer:
 
     found, key = find_id(session, IdKind.STUDY, study_id), session.only_key(who)
 
-    def shown(returned: _Results) -> Answer:
-        digest, pointer = bytes.fromhex(returned.sha256), bytes.fromhex(returned.pointer)
+    def shown(returned: StudyResult) -> Answer:
+        digest, pointer = from_hex(returned.sha256), from_hex(returned.pointer)
         place = open_results(session.open(key)["sealing"], pointer, IdKind.STUDY.parse(found), key.did, digest)
         fields: dict[str, Any] = {
             "study": found,
@@ -698,24 +674,20 @@ def results(session: Session, study_id: str, who: str | None) -> Answer:
     raise CareTraceError("study.not_participant", f"{key.name} does not take part in {found}", hint=hint)
 
 
-def _named_results(session: Session, study: str, key: Key) -> tuple[_Results | None, bool]:
+def _named_results(session: Session, study: str, key: Key) -> tuple[StudyResult | None, bool]:
     """Return the last results that name the patient, and whether the node knows the patient as a participant."""
-    path = f"/v1/studies/{quote(study)}/participants/{quote(encode_did(key.did))}"
     try:
-        return session.node.get(path, _Participant).results, True
+        return ask(session, PARTICIPATION, OneParticipant(study, encode_did(key.did)))[0].results, True
     except CareTraceError as error:
         if error.code != "study.not_participant":
             raise
         return None, False
 
 
-def _unnamed_results(session: Session, study: str) -> Iterator[_Results]:
+def _unnamed_results(session: Session, study: str) -> Iterator[StudyResult]:
     """Yield the results for all participants whom the ledger does not name, the newest first."""
-    before, has_more = None, is_sealing(session)
-    while has_more:
-        page = session.node.get(f"/v1/studies/{quote(study)}/results", _SealedResults, before=before)
-        yield from page.results
-        before, has_more = page.next, page.next is not None
+    if is_sealing(session):
+        yield from (each for each, _ in entries_of(session, RESULTS, OneStudy(study), StudyResult))
 
 
 def _takes_part_sealed(session: Session, study: str, key: Key) -> bool:
@@ -728,6 +700,6 @@ def _takes_part_sealed(session: Session, study: str, key: Key) -> bool:
 # --- caretrace consent research ---------------------------------------------------------------------------------------
 
 
-def all_studies(session: Session) -> Iterator[Json]:
+def all_studies(session: Session) -> Iterator[tuple[Study, Json]]:
     """Yield all studies, the newest first."""
-    return session.node.entries("/v1/studies", "studies")
+    return entries_of(session, STUDIES, NoQuestion(), Study)

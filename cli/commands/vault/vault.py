@@ -7,13 +7,19 @@ from pathlib import Path
 from urllib.parse import quote
 
 import click
+import msgspec
 
+from caretrace.answers.ledger import RecordDamage, StoppedJob, VaultReport
+from caretrace.answers.record import RefusedRegistrations
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.fetching import fetch_copy
-from caretrace.client.http import Json, part_of, report_of
+from caretrace.client.http import Json, as_answer, report_of
+from caretrace.client.lookup import ask
 from caretrace.client.session import Session
 from caretrace.keys.keyfile import KeyFile, WrongPassphraseError, load_key_file, seal_anew
 from caretrace.keys.private_file import write_private
+from caretrace.operations.operation import NoQuestion
+from caretrace.operations.record import REFUSED_REGISTRATIONS
 from cli.command import Answer, Noun
 from cli.home import as_owner, home_option, running_pid
 from cli.layout import facts, table
@@ -54,25 +60,26 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool) -> Answer:
     query = f"?backup={quote(str(backup.resolve()))}" if backup else ""
     report = report_of(session.node, f"/v1/vault/verify{query}", "opened", "records")
     if "stopped" in report:
-        raise CareTraceError("vault.unreachable", f"the vault cannot be used: {report['stopped']}")
-    damaged, restored = part_of(report, "damaged", list[Json]), part_of(report, "restored", list[str])
+        raise CareTraceError("vault.unreachable", f"the vault cannot be used: {as_answer(report, StoppedJob).stopped}")
+    found = as_answer(report, VaultReport)
+    damaged, restored = found.damaged, found.restored
     if fetch:
         damaged, fetched = _fetch(session, damaged)
         restored += fetched
-        report |= {"ok": not damaged, "damaged": damaged, "restored": restored}
-    rows = [[each.get("record"), each.get("code"), each.get("why")] for each in damaged]
-    text = facts([("ok", not damaged), ("records", report.get("records")), ("restored", ", ".join(restored) or None)])
+        report |= {"ok": not damaged, "damaged": msgspec.to_builtins(damaged), "restored": restored}
+    rows = [[each.record, each.code, each.why] for each in damaged]
+    text = facts([("ok", not damaged), ("records", found.records), ("restored", ", ".join(restored) or None)])
     if damaged:
         text += "\n\n" + table(["DAMAGED", "CODE", "WHY"], rows, "")
         text += "" if fetch else "\n\nto fetch records that other members also have: caretrace vault verify --fetch"
     return Answer(report, text, exit_code=Exit.UNVERIFIED if damaged else Exit.OK)
 
 
-def _fetch(session: Session, damaged: list[Json]) -> tuple[list[Json], list[str]]:
+def _fetch(session: Session, damaged: list[RecordDamage]) -> tuple[list[RecordDamage], list[str]]:
     """Fetch records again from other members; returns the missing ones with the reasons, and the restored ones."""
-    left, fetched = list[Json](), list[str]()
+    left, fetched = list[RecordDamage](), list[str]()
     for number, each in enumerate(damaged, 1):
-        record, unit = part_of(each, "record", str), f"MiB of record {number} of {len(damaged)}"
+        record, unit = each.record, f"MiB of record {number} of {len(damaged)}"
         try:
             fetch_copy(session.node, record, session.timeout_s, anew=True, unit=unit)
             fetched.append(record)
@@ -80,7 +87,7 @@ def _fetch(session: Session, damaged: list[Json]) -> tuple[list[Json], list[str]
             # If this node or its disk has failed, the next record would fail too.
             if not error.code.startswith(("custodian.", "record.", "seal.")):
                 raise
-            left.append(each | {"why": f"{each.get('why')}; not fetched: {error.message}"})
+            left.append(msgspec.structs.replace(each, why=f"{each.why}; not fetched: {error.message}"))
     return left, fetched
 
 
@@ -99,11 +106,12 @@ def refused(session: Session, retry: bool, discard: bool) -> Answer:
     if retry or discard:
         fields = session.node.send(f"/v1/vault/refused/{'retry' if retry else 'discard'}", Json)
     else:
-        fields = session.node.get("/v1/vault/refused", Json)
-    columns = ("record", "patient", "accepted", "why")
-    rows = [[each.get(name) for name in columns] for each in part_of(fields, "records", list[Json])]
+        _, fields = ask(session, REFUSED_REGISTRATIONS, NoQuestion())
+    rows = [
+        [each.record, each.patient, each.accepted, each.why] for each in as_answer(fields, RefusedRegistrations).records
+    ]
     empty = "they are submitted again; those that are refused again return here" if retry else "no refused records"
-    return Answer(fields, table([name.upper() for name in columns], rows, empty))
+    return Answer(fields, table(["RECORD", "PATIENT", "ACCEPTED", "WHY"], rows, empty))
 
 
 # --- Going back to release 0.5.0 --------------------------------------------------------------------------------------

@@ -186,7 +186,7 @@ def test_the_trails_of_the_patient_and_of_an_erased_record_show_that_it_was_adde
         ("add-record", None),
     ]
     assert list(audit(story.ledger, story.record, head))[-1] == first
-    assert erased[:12] in trail_forms.outcome(first)
+    assert erased[:12] in trail_forms.outcome(trail_forms.line_in(first))
     accesses = Accesses(story.ledger.state, story.time_ms, {}, is_folded=True)
     for line in (first, second):
         accesses.add(line)

@@ -1,0 +1,28 @@
+"""What a client asks a node about requests to read records."""
+
+from msgspec import Struct, field
+
+from caretrace.answers import access as answers
+from caretrace.answers.fields import Time
+from caretrace.operations.operation import Operation, Pages
+
+
+class OnePermit(Struct, frozen=True):
+    """The whole id of an access."""
+
+    access: str
+
+
+class AccessesQuestion(Struct, frozen=True, omit_defaults=True):
+    """The requests about a patient or by a practitioner. ``fold`` combines repeated ones within each page."""
+
+    patient: str | None = None
+    practitioner: str | None = None
+    from_: Time | None = field(default=None, name="from")
+    to: Time | None = None
+    fold: bool = True
+    limit: int | None = None
+
+
+ACCESSES = Operation("GET /v1/accesses", AccessesQuestion, answers.AccessPage, Pages("accesses", "after"))
+PERMIT = Operation("GET /v1/accesses/{access}", OnePermit, answers.AccessPermit)

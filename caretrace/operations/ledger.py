@@ -1,0 +1,22 @@
+"""What a client asks a node about single blocks and transactions."""
+
+from msgspec import Struct
+
+from caretrace.answers import ledger as answers
+from caretrace.operations.operation import Operation
+
+
+class OneBlock(Struct, frozen=True):
+    """A height in digits, or ``head``."""
+
+    height: str
+
+
+class OneTransaction(Struct, frozen=True):
+    """The whole id of a transaction."""
+
+    tx_id: str
+
+
+BLOCK = Operation("GET /v1/blocks/{height}", OneBlock, answers.Block)
+TRANSACTION = Operation("GET /v1/transactions/{tx_id}", OneTransaction, answers.Transaction)

@@ -1,0 +1,96 @@
+"""What a hospital's desk asks its node about patients' numbers and files."""
+
+from typing import Annotated
+
+from msgspec import Meta, Struct
+
+from caretrace.answers import patient_names as answers
+from caretrace.answers.closures import UndoneClaim
+from caretrace.operations.operation import NoQuestion, OfPatient, Operation, ShortText
+from caretrace.protocol.people import IdentityEvidence
+
+Reason = Annotated[str, Meta(max_length=512, pattern=r"\S")]
+
+
+class OneNumber(Struct, frozen=True):
+    """A hospital's number for a patient."""
+
+    number: str
+
+
+class NumbersToMove(Struct, forbid_unknown_fields=True, kw_only=True):
+    """Numbers, and the patient to whom they belong. ``MoveWish`` explains the options."""
+
+    numbers: Annotated[tuple[ShortText, ...], Meta(min_length=1, max_length=64)]
+    patient: str
+    reason: Reason
+    by: ShortText = ""
+    only: bool = False
+    records: tuple[str, ...] = ()
+    all: bool = False
+    dry_run: bool = False
+
+
+class NameToForget(Struct, forbid_unknown_fields=True):
+    """The number or the DID of the patient to forget."""
+
+    number: ShortText = ""
+    patient: ShortText = ""
+
+
+class CheckedIdentity(Struct, forbid_unknown_fields=True):
+    """``key`` is the patient's new key or the guardian, as a DID."""
+
+    patient: ShortText
+    key: ShortText
+    evidence: IdentityEvidence
+    by: ShortText = ""
+
+
+class ObjectionChange(Struct, forbid_unknown_fields=True):
+    """The number of a patient who objects to a file without a key, or no longer does."""
+
+    number: ShortText
+    withdraw: bool = False
+    by: ShortText = ""
+
+
+class FreezeChange(Struct, forbid_unknown_fields=True):
+    """A file to freeze, or with ``frozen`` false to open again."""
+
+    patient: ShortText
+    reason: Reason
+    frozen: bool = True
+    by: ShortText = ""
+
+
+class WrongClaim(Struct, forbid_unknown_fields=True):
+    """The number of a file that the wrong person has claimed, and the right ``patient`` if they have a key."""
+
+    number: ShortText
+    reason: Reason
+    patient: ShortText = ""
+    by: ShortText = ""
+
+
+class Separation(Struct, forbid_unknown_fields=True):
+    """The file ``other`` is not the ``patient``'s, although the node has taken it for theirs."""
+
+    patient: ShortText
+    other: ShortText
+    reason: Reason
+    by: ShortText = ""
+
+
+NUMBER_HISTORY = Operation("GET /v1/patient-numbers/moves", OneNumber, answers.NumberHistory)
+MOVE_NUMBERS = Operation("POST /v1/patient-numbers/moves", NumbersToMove, answers.MoveProgress)
+FORGET_NAME = Operation("POST /v1/patient-names/forget", NameToForget, answers.ForgottenName)
+PATIENT_FILE = Operation("GET /v1/patient-files", OfPatient, answers.PatientFile)
+NOTE_CHECK = Operation("POST /v1/patient-files/checks", CheckedIdentity, answers.NewIdentityCheck)
+OBJECTIONS = Operation("GET /v1/patient-files/objections", NoQuestion, answers.ObjectionNotes)
+CHANGE_OBJECTION = Operation("POST /v1/patient-files/objections", ObjectionChange, answers.ObjectionStatus)
+FREEZES = Operation("GET /v1/patient-files/freezes", NoQuestion, answers.Freezes)
+CHANGE_FREEZE = Operation("POST /v1/patient-files/freezes", FreezeChange, answers.Freezes)
+UNDO_CLAIM = Operation("POST /v1/patient-files/wrong-claims", WrongClaim, UndoneClaim)
+OTHER_FILES = Operation("GET /v1/patient-files/other-files", OfPatient, answers.OtherFileList)
+SEPARATE_FILES = Operation("POST /v1/patient-files/separations", Separation, answers.OtherFileList)

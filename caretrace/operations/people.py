@@ -1,0 +1,34 @@
+"""What a client asks a node about patients, practitioners, and who acts for them."""
+
+from msgspec import Struct
+
+from caretrace.answers import people as answers
+from caretrace.operations.operation import Operation, Pages
+
+
+class OfPerson(Struct, frozen=True):
+    """A person's DID."""
+
+    did: str
+
+
+class PersonQuestion(Struct, frozen=True, omit_defaults=True):
+    """A person's DID. With ``keys``, only their keys are asked for."""
+
+    did: str
+    keys: bool = False
+
+
+class OfMember(Struct, frozen=True, omit_defaults=True):
+    """A member's name; by default the node's own."""
+
+    member: str | None = None
+
+
+PERSON = Operation("GET /v1/people/{did}", PersonQuestion, answers.Person)
+PRACTITIONERS = Operation("GET /v1/practitioners", OfMember, answers.PractitionerPage, Pages("practitioners"))
+PATIENTS = Operation("GET /v1/practitioners/{did}/patients", OfPerson, answers.PatientPage, Pages("patients", "after"))
+REPRESENTED = Operation(
+    "GET /v1/people/{did}/represented", OfPerson, answers.RepresentedPage, Pages("patients", "after")
+)
+STAFF = Operation("GET /v1/staff", OfMember, answers.StaffNames)
