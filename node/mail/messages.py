@@ -42,14 +42,14 @@ _WORDS: dict[Language, dict[str, str]] = {
         "nobody. Without it, this address gets no news.",
         "test.subject": "CareTrace: test message",
         "test": "This is a test. The mail settings of the CareTrace node {member} work.",
-        "replaced": "Your messages now go to another address. If you did not do this, somebody may have your key. "
-        "Sign in and make a new key, or call your hospital.",
-        "removed": "Messages to this address were turned off. If you did not do this, somebody may have your key. "
-        "Sign in and make a new key, or call your hospital.",
+        "replaced": "Your messages now go to another address. If you did not do this, somebody may use your account. "
+        "Make a new sign-in under Account, or call your hospital.",
+        "removed": "Messages to this address were turned off. If you did not do this, somebody may use your account. "
+        "Make a new sign-in under Account, or call your hospital.",
         "changed": "The settings of your messages were changed.",
-        "recovery": "{who} has begun to replace {your} key. If the key is not lost, this must be stopped "
+        "recovery": "{who} has begun to replace {your} sign-in. If it is not lost, this must be stopped "
         "within seven days.",
-        "key": "A new key has replaced {your} key. If you did not expect this, call your hospital at once.",
+        "key": "Somebody has replaced {your} sign-in. If you did not expect this, call your hospital at once.",
         "message": "A hospital has sent a message about {you}. It may be urgent, such as a recall. Read it soon.",
         "emergency": "{who} has opened {your} records in an emergency.",
         "exclusion": "{who} has acted for {you} and ended an exclusion. More people may now read {your} records.",
@@ -73,13 +73,13 @@ _WORDS: dict[Language, dict[str, str]] = {
         "test.subject": "CareTrace: Testnachricht",
         "test": "Dies ist ein Test. Die E-Mail-Einstellungen des CareTrace-Knotens {member} funktionieren.",
         "replaced": "Ihre Nachrichten gehen jetzt an eine andere Adresse. Wenn Sie das nicht waren, hat vielleicht "
-        "jemand Ihren Schlüssel. Melden Sie sich an und erstellen Sie einen neuen, oder rufen Sie das Krankenhaus an.",
+        "jemand Ihren Zugang. Melden Sie sich an und erstellen Sie einen neuen, oder rufen Sie das Krankenhaus an.",
         "removed": "Die Nachrichten an diese Adresse wurden abgeschaltet. Wenn Sie das nicht waren, hat vielleicht "
-        "jemand Ihren Schlüssel. Melden Sie sich an und erstellen Sie einen neuen, oder rufen Sie das Krankenhaus an.",
+        "jemand Ihren Zugang. Melden Sie sich an und erstellen Sie einen neuen, oder rufen Sie das Krankenhaus an.",
         "changed": "Die Einstellungen Ihrer Nachrichten wurden geändert.",
-        "recovery": "{who} hat begonnen, {your}n Schlüssel zu ersetzen. Wenn der Schlüssel nicht verloren ist, muss "
+        "recovery": "{who} hat begonnen, {your}n Zugang zu ersetzen. Wenn der Zugang nicht verloren ist, muss "
         "das innerhalb von sieben Tagen gestoppt werden.",
-        "key": "Ein neuer Schlüssel hat {your}n Schlüssel ersetzt. Wenn Sie das nicht erwartet haben, rufen Sie sofort "
+        "key": "Ein neuer Zugang hat {your}n Zugang ersetzt. Wenn Sie das nicht erwartet haben, rufen Sie sofort "
         "Ihr Krankenhaus an.",
         "message": "Ein Krankenhaus hat eine Mitteilung geschickt, die {you} betrifft. Sie kann dringend sein, etwa "
         "ein Rückruf. Bitte lesen Sie sie bald.",

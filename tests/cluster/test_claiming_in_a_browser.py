@@ -80,7 +80,7 @@ def test_a_patient_without_a_phone_gets_a_letter_and_claims_their_file_later(
         phone.press("#claim-file")
         phone.write("#register [name=old]", ask(town, "patient show pia")["did"])
         make_key(phone)
-        phone.see("#register [role=alert]", "has a key already")
+        phone.see("#register [role=alert]", "has claimed its file already")
         phone.write("#register [name=old]", link)
         phone.press("#register button")
         claim(desk, phone, "Una Meyer")

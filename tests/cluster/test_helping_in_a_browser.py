@@ -44,7 +44,8 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         assert (consent["patient"], consent["delegate"]) == (olga, tim)
 
         hers.press("nav a", "Account")
-        hers.press("a", "If I lose my key")
+        hers.press("#to-openers")
+        hers.press("a", "If I cannot sign in")
         hers.press("summary", "Choose people")
         hers.write("[name=party0]", tim)
         hers.write("[name=party1]", uma)
@@ -56,7 +57,7 @@ def test_a_helper_acts_for_a_patient_who_stops_a_recovery_that_nobody_asked_for(
         name_a_new_key(his, olga, new_key)
         network.settle()
         hers.press("nav a", "Home")
-        hers.see("#new-key", "Somebody wants to replace your key")
+        hers.see("#new-key", "Somebody wants to replace your sign-in")
         check(hers, NOT_CLOSE)
         hers.press("#new-key a")
         hers.see("#pending", "says that you have lost it")
@@ -246,7 +247,8 @@ def act_for_her(his: Browser) -> None:
 
 def name_a_new_key(his: Browser, patient: str, new_key: str) -> None:
     his.press("nav a", "Konto")
-    his.press("a", "Jemand hat den Schlüssel verloren")
+    his.press("#to-openers")
+    his.press("a", "Jemand kann sich nicht anmelden")
     # The command line shows the new key alone.
     his.write("[name=code]", new_key)
     his.press("summary", "aus einem anderen Programm")

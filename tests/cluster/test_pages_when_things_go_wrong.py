@@ -169,7 +169,7 @@ def test_a_key_that_the_hospital_does_not_know_signs_nobody_in_and_leads_to_the_
     own_network.ask("key", "new", "stranger", "--no-passphrase")
     with browsing() as phone:
         choose_key(phone, page, own_network, "stranger")
-        phone.see("#said.wrong", "This hospital does not know this key")
+        phone.see("#said.wrong", "This hospital does not know this sign-in")
         phone.see("#open")
         phone.press("#to-desk")
         phone.see("#code-for-desk", "The desk sees the same letters")
@@ -181,7 +181,7 @@ def test_somebody_elses_key_file_is_not_printed_as_ones_own(own_network: Running
         phone.open(page + "#backup")
         phone.write("[name=file]", str(own_network.folder / "wallet" / "ben.key"))
         phone.press("#backup button")
-        phone.see("#said.wrong", "This key file belongs to somebody else")
+        phone.see("#said.wrong", "This sign-in file belongs to somebody else")
 
 
 def test_a_browser_without_the_curve_is_told_to_be_updated(page: str) -> None:

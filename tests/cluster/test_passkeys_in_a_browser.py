@@ -155,9 +155,9 @@ def ask_for_mail(phone: Browser, network: RunningNetwork) -> None:
 
 def read_the_mail_and_turn_it_off(tablet: Browser, network: RunningNetwork) -> None:
     assert SAID not in mail_with(network, "in an emergency")
-    mail_with(network, "A new key")
+    mail_with(network, "has replaced your sign-in")
     tablet.press("#no-proof a")
-    tablet.see("#confirmed.alarm", "earlier key")
+    tablet.see("#confirmed.alarm", "before your sign-in was replaced")
     check(tablet, UNKNOWN_KEY)
     tablet.press("#mail-off")
     tablet.press("#mail-off-sure")
@@ -177,7 +177,7 @@ def begin_a_new_key_and_lose_power(tablet: Browser) -> None:
     assert (len(set(boxes)), sum("Last used on" in each for each in boxes)) == (3, 1)
     assert ", Chrome" in boxes[-1].splitlines()[0], "the passkey that this device has made"
     tablet.press("summary", "Add a passkey")
-    tablet.press("summary", "Make a new key")
+    tablet.press("summary", "Make a new sign-in")
     check(tablet)
     tablet.run(POWER_FAILS)
     tablet.press("#new-key button")
@@ -215,7 +215,7 @@ def test_a_key_file_gets_a_passkey_and_remains_where_passkeys_have_no_secret(
         phone.open(f"{north}#register")
         phone.write("#with-passkey [name=name]", "Olga")
         phone.press("#with-passkey button")
-        phone.see("#said.wrong", "Schlüsseldatei")
+        phone.see("#said.wrong", "Zugangsdatei")
         phone.see("#register [name=passphrase]")
         assert passkeys(phone, old) == 0
         phone.command("WebAuthn.removeVirtualAuthenticator", authenticatorId=old)
@@ -279,7 +279,7 @@ def save_and_replace_the_key_file(phone: Browser, sheet: str, folder: Path) -> P
     phone.press("#add button")
     until(lambda: list(folder.glob("*.key")))
     (saved,) = folder.glob("*.key")
-    phone.press("summary", "Neuen Schlüssel")
+    phone.press("summary", "Neuen Zugang")
     phone.press("#new-key .choice", "mit Passwort")
     for name in ("passphrase", "again"):
         phone.write(f"#new-key [name={name}]", PASSPHRASE)

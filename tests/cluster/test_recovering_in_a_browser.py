@@ -45,7 +45,8 @@ def test_who_has_lost_their_phone_sees_their_old_data_again(network: RunningNetw
         with browsing("de") as his:
             sign_in(his, pages["west"], network, "tim")
             his.press("nav a", "Konto")
-            his.press("a", "Jemand hat den Schlüssel verloren")
+            his.press("#to-openers")
+            his.press("a", "Jemand kann sich nicht anmelden")
             confirm(his, code, "noch eine Person")
         phone.see("#first-step", "One person has confirmed it")
         with browsing() as ward:
@@ -79,7 +80,8 @@ def choose_who_can_help(network: RunningNetwork, page: str, *parties: str) -> No
     with browsing() as old_phone:
         sign_in(old_phone, page, network, "olga")
         old_phone.press("nav a", "Account")
-        old_phone.press("a", "If I lose my key")
+        old_phone.press("#to-openers")
+        old_phone.press("a", "If I cannot sign in")
         old_phone.press("summary", "Choose people")
         for number, party in enumerate(parties):
             old_phone.write(f"[name=party{number}]", party)

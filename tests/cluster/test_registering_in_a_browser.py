@@ -49,7 +49,7 @@ def test_a_patient_registers_on_their_phone_and_signs_in_again_with_the_printed_
         phone.write("#register [name=passphrase]", PASSPHRASE + "r")  # Either of the two may have the mistake.
         check(phone)
         phone.press("#register button")
-        phone.see("#said", "Your key is ready")
+        phone.see("#said", "Your sign-in is ready")
         check(phone, NOT_KNOWN_YET)
         phone.open(pages["north"])  # Who closes the page on their way to the hospital goes on where they were.
         name = phone.see("#code-for-desk strong")
@@ -126,6 +126,7 @@ def test_whoever_starts_again_while_the_desk_confirms_is_not_signed_in(network: 
 def sign_in_with_the_printed_key(phone: Browser, folder: Path) -> None:
     until(lambda: any(folder.glob("caretrace-*.key")))
     (key_file,) = folder.glob("caretrace-*.key")
+    phone.press("#to-openers")
     phone.press("#to-backup")
     phone.write("[name=file]", str(key_file))
     phone.press("#backup button")

@@ -114,7 +114,7 @@ def test_the_officer_answers_a_complaint_signs_a_review_and_lists_a_breach(
     pc.resize(*PHONE)
     check(pc)
 
-    pc.press("main a", "Patients")
+    pc.press("main a", "Who read what")
     pc.write("#find [name=text]", "roth")
     pc.press("#find button")
     pc.write("#complaint [name=number]", "B-17")
@@ -123,12 +123,12 @@ def test_the_officer_answers_a_complaint_signs_a_review_and_lists_a_breach(
     pc.see("#list td", "Nora Roth")
     check(pc)
 
-    pc.press("main a", "Staff")
-    choose_account(pc, "person")
+    pc.press("#find .choice", "Find an employee")
+    choose_account(pc, "#find", "person")
     pc.see("#found td", "Max Roth")
     check(pc)
     pc.press("main a", "Breach")
-    choose_account(pc, "breach", **{"from": "2020-01-01", "noticed": "2020-01-02T10:00"})
+    choose_account(pc, "#breach-find", "breach", **{"from": "2020-01-01", "noticed": "2020-01-02T10:00"})
     pc.see("#deadline", "The 72 hours ended")
     check(pc)
     pc.press("#save")
@@ -139,9 +139,9 @@ def test_the_officer_answers_a_complaint_signs_a_review_and_lists_a_breach(
     pc.see("#closed", "Signed out")
 
 
-def choose_account(pc: Browser, form: str, **typed: str) -> None:
-    pc.write(f"#{form}-find input", "nora")
-    pc.press(f"#{form}-find button")
+def choose_account(pc: Browser, search: str, form: str, **typed: str) -> None:
+    pc.write(f"{search} .field input", "nora")
+    pc.press(f"{search} button")
     pc.see(f"#{form} .choice", "Nora Roth")
     for name, value in typed.items():
         pc.run("document.querySelector(arguments[0]).value = arguments[1]", f"#{form} [name={name}]", value)
@@ -228,7 +228,7 @@ def judge(pc: Browser) -> None:
     pc.press("[data-case] a")
     pc.see("td", "in an emergency")
     check(pc)
-    pc.press("main a", "Readings")
+    pc.press("#recent button")
     pc.see("[data-finding=here]", "Dr Kenji Ito")
     check(pc)
     pc.press("nav a", "Emergencies")

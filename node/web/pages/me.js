@@ -2,10 +2,9 @@
 import { words, wordsWith } from '../words/words.js';
 import { codeImage, endOfCode } from './codes.js';
 import { warningWithoutHelpers } from './recovery.js';
-import { doing, h, menuItem, say, summary, sure } from './view.js';
+import { doing, h, menu, say, summary, sure } from './view.js';
 
-const HINTS = { openers: 'me.openers', backup: 'me.backup', acting: 'me.acting' };
-const GROUPS = { 'me.key': ['openers', 'backup', 'recovery'], 'me.family': ['acting', 'helpers', 'confirm-key'], 'me.hospital': ['messages', 'mail', 'hospital'] };
+const GROUPS = { 'me.family': ['acting', 'helpers'], 'me.hospital': ['messages', 'mail', 'hospital'] };
 
 export async function show({ me, leave, offers }) {
   const copy = doing(async () => {
@@ -17,16 +16,14 @@ export async function show({ me, leave, offers }) {
     say(words('app.signedOut'));
   });
   const hint = me.kind === 'patient' ? 'me.codePatient' : 'me.codePractitioner';
-  function menu([title, all]) {
-    // Only somebody who has used a passkey or a recovery code has a name here.
-    const pages = all.filter((page) => offers(page) && !(page === 'backup' && me.name));
-    return pages.length > 0 && h('section', { class: 'tight' }, h('h2', { class: 'soft' }, words(title)),
-      h('ul', { class: 'card menu' }, pages.map((page) => menuItem(page, HINTS[page] && words(HINTS[page])))));
+  function group([title, pages]) {
+    return pages.some(offers) && h('section', { class: 'tight' }, h('h2', { class: 'soft' }, words(title)), menu(pages.filter(offers)));
   }
   return [
     h('h1', {}, words('page.me')), h('p', { class: 'lead', id: 'who' }, me.name ? words('me.name', { name: me.name }) : words('me.lead')),
     h('div', { class: 'stack' },
-      Object.entries(GROUPS).map(menu),
+      menu(offers('openers') ? ['openers'] : ['backup', 'confirm-key'].filter(offers)),
+      Object.entries(GROUPS).map(group),
       warningWithoutHelpers({ me, offers }),
       h('section', { class: 'card stack', id: 'my-code' }, h('h2', {}, words('me.code')), await codeImage(me.did, words('me.code')),
         h('p', {}, words(hint), ' ', wordsWith('me.ends', { end: endOfCode(me.did) })),

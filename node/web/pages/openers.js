@@ -12,7 +12,7 @@ import { day, time, words, wordsWith } from '../words/words.js';
 import { codeField, codeImage, endOfCode, textIn } from './codes.js';
 import { warningWithoutHelpers } from './recovery.js';
 import { arePassphrasesEqual, keepFile, nameField, passphraseFields } from './register.js';
-import { choice, doing, h, icon, lead, nothing, say, summary, sure } from './view.js';
+import { choice, doing, h, icon, lead, menu, nothing, say, summary, sure } from './view.js';
 
 export async function show(here) {
   const { me } = here;
@@ -35,7 +35,9 @@ export async function show(here) {
         h('p', {}, h('button', { class: 'main', onclick: doing(() => replaceKey(here)) }, words('openers.finish')))),
       !kept.kept_here ? h('p', { class: 'card' }, words('trouble.key_box.other_hospital'))
         : [openers.length ? listOf(here, kept) : nothing(words('openers.none')), adding(here, kept, canPasskey)],
-      !me.next && replacing(here, kept.kept_here && canPasskey)),
+      !me.next && replacing(here, kept.kept_here && canPasskey),
+      // Only somebody who has used a passkey or a recovery code has a name here. All others have a file to print.
+      menu([...me.name ? [] : ['backup'], 'recovery', 'confirm-key'].filter(here.offers))),
   ];
 }
 

@@ -50,7 +50,7 @@ export default {
   'desk.check': 'Prüfen Sie, bevor Sie bestätigen',
   'desk.compare': 'Auf dem Telefon steht dasselbe: {end}',
   'desk.lost': 'Jemand hat den Schlüssel verloren',
-  'desk.lostDevice': 'Die Person öffnet auf dem neuen Gerät die Seite Ihres Krankenhauses, wählt „Ich habe meinen Schlüssel verloren“ und fotografiert den Code unten.',
+  'desk.lostDevice': 'Die Person öffnet auf dem neuen Gerät die Seite Ihres Krankenhauses, wählt „Ich kann mich nicht anmelden“ und fotografiert den Code unten.',
   'desk.lostKey': 'Schlüssel verloren',
   'desk.theirCode': 'QR-Code des Kontos dieser Person',
   'desk.lostHelpers': 'Zwei Personen, die sie vorher gewählt hat, bestätigen den neuen Schlüssel. Das Krankenhaus kann das nicht übernehmen.',

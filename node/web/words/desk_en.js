@@ -50,7 +50,7 @@ export default {
   'desk.check': 'Check before you confirm',
   'desk.compare': 'Their phone shows the same letters: {end}',
   'desk.lost': 'A patient has lost their key',
-  'desk.lostDevice': 'On their new device they open your hospital’s page, choose “I have lost my key”, and take a photo of the code below.',
+  'desk.lostDevice': 'On their new device they open your hospital’s page, choose “I cannot sign in”, and take a photo of the code below.',
   'desk.lostKey': 'Lost key',
   'desk.theirCode': 'QR code of this patient’s account',
   'desk.lostHelpers': 'Two people whom they chose before confirm the new key. Nobody at the hospital can do it for them.',

@@ -87,8 +87,7 @@ export default {
   'noted.breach': '{who} hat die Betroffenen einer Verletzung aufgelistet.',
   'noted.notes': '{who} hat diese Einträge geöffnet.',
 
-  'tab.complaints': 'Patienten',
-  'tab.people': 'Personal',
+  'tab.log': 'Wer was gelesen hat',
   'tab.breach': 'Verletzung',
   'tab.reviews': 'Prüfungen',
   'tab.deliveries': 'Lieferungen',
@@ -169,7 +168,11 @@ export default {
   'altered.chain': 'Die Prüfung davor wurde geändert oder entfernt.',
   'altered.verdict': 'Eine Bewertung wurde geändert oder entfernt.',
 
-  'complaints.lead': 'Suchen Sie eine Person, auch ohne Schlüssel. Ihre Suche und Ihre Einsicht in die Liste werden protokolliert.',
+  'log.lead': 'Zugriffe in Ihren eigenen Systemen und über CareTrace. Ihre Suche und Ihr Blick in die Liste werden vermerkt.',
+  'log.among': 'Wessen Zugriffe?',
+  'log.patient': 'Patienten suchen',
+  'log.employee': 'Beschäftigte suchen',
+  'log.everybody': 'Oder alle Zugriffe über CareTrace:',
   'complaints.text': 'Patientennummer, Name oder Nummer einer Beschwerde',
   'complaints.born': 'Geburtsdatum (optional)',
   'complaints.line': 'Nummer eines Zugriffs, von der Patientenseite (optional)',
@@ -190,7 +193,6 @@ export default {
   'complaints.notAsked': '{hospital}: nicht aufgeführt. Es zeigt sein Protokoll nur der Person selbst.',
   'complaints.unchecked': 'Diese Seite hat die Einträge nicht mit den Siegeln verglichen.',
   'complaints.forged': 'Bitten Sie Ihre IT, das ganze Zugriffsprotokoll zu prüfen und alle Sicherungen aufzubewahren.',
-  'complaints.disclosures': 'Liste der Offenlegungen',
 
   'entry.read': 'Über CareTrace gelesen: {what}',
   'entry.readInEmergency': 'Im Notfall gelesen: {what}',
@@ -203,7 +205,6 @@ export default {
   'entry.declare-treatment': 'Hat eine Behandlung erklärt',
   'entry.end-treatment': 'Hat eine Behandlung beendet',
 
-  'people.lead': 'Suchen Sie die Konten einer Person, und wählen Sie die passenden aus. Ihre Einsicht wird protokolliert.',
   'people.show': 'Zugriffe zeigen',
   'people.looked': 'Angesehen',
   'people.searched': 'Patientensuchen in CareTrace',
@@ -311,5 +312,4 @@ export default {
   'noted.requests': '{who} sah Anfragen von:',
   'noted.answer': '{who} beantwortete eine Anfrage von:',
   'noted.notice': '{who} sandte einen Hinweis an:',
-  'tab.readings': 'Lesezugriffe',
 };

@@ -87,8 +87,7 @@ export default {
   'noted.breach': '{who} listed the patients of a breach.',
   'noted.notes': '{who} opened these notes.',
 
-  'tab.complaints': 'Patients',
-  'tab.people': 'Staff',
+  'tab.log': 'Who read what',
   'tab.breach': 'Breach',
   'tab.reviews': 'Reviews',
   'tab.deliveries': 'Deliveries',
@@ -169,7 +168,11 @@ export default {
   'altered.chain': 'The review before it was changed or removed.',
   'altered.verdict': 'A verdict was changed or removed.',
 
-  'complaints.lead': 'Find a patient, also one who has no key. Your search and your look at the list are noted.',
+  'log.lead': 'Accesses in your own systems and through CareTrace. Your search and your look at the list are noted.',
+  'log.among': 'Whose accesses?',
+  'log.patient': 'Find a patient',
+  'log.employee': 'Find an employee',
+  'log.everybody': 'Or all readings through CareTrace:',
   'complaints.text': 'Patient number, name, or number of a complaint',
   'complaints.born': 'Birth date (optional)',
   'complaints.line': 'Number of one access, from the patient\'s page (optional)',
@@ -190,7 +193,6 @@ export default {
   'complaints.notAsked': '{hospital}: not listed. It shows its log only to the patient.',
   'complaints.unchecked': 'This page has not compared the entries with the seals.',
   'complaints.forged': 'Ask your IT department to check the whole access log, and to keep all backups.',
-  'complaints.disclosures': 'List of disclosures',
 
   'entry.read': 'Read through CareTrace: {what}',
   'entry.readInEmergency': 'Read in an emergency: {what}',
@@ -203,7 +205,6 @@ export default {
   'entry.declare-treatment': 'Declared a treatment',
   'entry.end-treatment': 'Ended a treatment',
 
-  'people.lead': 'Find a person\'s accounts, and choose those that are theirs. Your look is noted.',
   'people.show': 'Show their accesses',
   'people.looked': 'Looked at',
   'people.searched': 'Searches for patients in CareTrace',
@@ -311,5 +312,4 @@ export default {
   'noted.requests': '{who} saw requests of:',
   'noted.answer': '{who} answered a request of:',
   'noted.notice': '{who} sent a notice to:',
-  'tab.readings': 'Readings',
 };

@@ -81,7 +81,7 @@ export default {
   'trouble.tx.closed_record': 'Das Krankenhaus hat diesen Eintrag für Vertretungen gesperrt. Sie können ihn deshalb nicht löschen lassen.',
   'trouble.labels.unreachable': 'Ihr eigenes Krankenhaus antwortet nicht, und Themen brauchen es. Versuchen Sie es später. Bis dahin können Sie Freigaben zurücknehmen.',
   'trouble.labels.old_release': 'Ihr eigenes Krankenhaus nutzt ein älteres CareTrace, das dies von einer Webseite aus nicht kann. Fragen Sie das Krankenhaus.',
-  'trouble.labels.lost': 'Ihr Krankenhaus hat den Schlüssel Ihrer Themen verloren. Ihre Sperren gelten weiter. Bitten Sie das Krankenhaus um Hilfe.',
+  'trouble.labels.lost': 'Ihr Krankenhaus kann Ihre Themen nicht mehr lesen. Ihre Sperren gelten weiter. Bitten Sie das Krankenhaus um Hilfe.',
   'trouble.labels.bad_answer': 'Die Antwort kam nicht von Ihrem eigenen Krankenhaus. Versuchen Sie es auf der Seite Ihres eigenen Krankenhauses.',
   'helpers.hide': 'Ein Thema vor dieser Person verbergen',
   'helpers.topic': 'Thema',

@@ -81,7 +81,7 @@ export default {
   'trouble.tx.closed_record': 'The hospital has closed this record to guardians, so you cannot have it erased.',
   'trouble.labels.unreachable': 'Your own hospital does not answer, and topics need it. Try again later. Until then, you can take back permissions.',
   'trouble.labels.old_release': 'Your own hospital uses an older CareTrace, which cannot do this from a web page. Ask the hospital.',
-  'trouble.labels.lost': 'Your hospital has lost the key of your topics. Your exclusions stay in force. Ask the hospital for help.',
+  'trouble.labels.lost': 'Your hospital can no longer read your topics. Your exclusions stay in force. Ask the hospital for help.',
   'trouble.labels.bad_answer': 'The answer did not come from your own hospital. Try again on the page of your own hospital.',
   'helpers.hide': 'Hide a topic from this person',
   'helpers.topic': 'Topic',

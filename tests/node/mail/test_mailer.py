@@ -167,7 +167,7 @@ async def test_each_kind_of_event_is_told_without_its_content(town: Town, langua
     ((_, recovery),) = await town.sent()
 
     assert [[line.startswith(who) for line in lines(text)] for ((_, text),) in told] == [[True]] * 3
-    assert ("Schlüssel zu ersetzen" if language == "de" else "replace your key") in recovery
+    assert ("Zugang zu ersetzen" if language == "de" else "replace your sign-in") in recovery
     assert not re.search(r"(?i)laborator|south|TREAT|did:", str(told))
 
 

@@ -51,23 +51,56 @@ test('the night in which clocks go back is an hour longer, and an old stay has n
   assert.deepEqual(scale.bandsOf([old, open, { ...open }]), [{ stay: open, from: 0, width: 100 }]);
 });
 
-test('a patient is headed by the hospital\'s number alone, and reads count their records', async () => {
-  const did = 'did:key:pia';
-  const patient = { id: did, did, name: 'Pia Weiss', numbers: ['http://hl7.org/fhir/sid/us-ssn|999-11-2222', 'urn:north|2196060'], number: '2196060', complaints: [] };
-  const looks = Array.from({ length: 128 }, (_, at) => ({
-    origin: 'ledger', action: 'read', outcome: 'ok', state: 'served', actor: 'did:key:ben', actor_name: 'Dr Ben Osei', member: 'north', patient: did,
-    record: `r-${at}`, category: 'laboratory', time: '2026-05-01T10:00:00Z', height: 77, transaction: 'ab',
-  }));
-  const answers = { '/v1/officer/patients': { patients: [patient] }, '/v1/officer/looks': { looks, next: null, patients: [did], logs: [] } };
-  globalThis.fetch = async (path) => new Response(JSON.stringify(answers[path.split('?')[0]]));
-  const [{ Names }, { show }] = await Promise.all([load('pages/names.js'), load('pages/staff/complaints.js')]);
-  const me = { kind: 'staff', member: 'north' };
+const PIA = 'did:key:pia';
+const READ = {
+  origin: 'ledger', action: 'read', outcome: 'ok', state: 'served', actor: 'did:key:ben', actor_name: 'Dr Ben Osei', member: 'north', patient: PIA,
+  record: 'r-1', category: 'laboratory', purpose: 'TREAT', time: '2026-05-01T10:00:00Z', height: 77, transaction: 'ab',
+};
 
-  const page = drawn(await show({ me, names: new Names(me, []), argument: '2196060' }));
+/** The page "Who read what" after a search for Pia's number. */
+async function logOf(looks, { headers, ...more } = {}) {
+  const patient = { id: PIA, did: PIA, name: 'Pia Weiss', numbers: ['http://hl7.org/fhir/sid/us-ssn|999-11-2222', 'urn:north|2196060'], number: '2196060', complaints: [] };
+  const answers = {
+    '/v1/officer/patients': { patients: [patient] }, '/v1/officer/looks': { looks, next: null, patients: [PIA], logs: [], ...more },
+    '/v1/audit/network': { entries: looks }, '/v1/members': { members: [] }, '/v1/patient-names/show': { patients: [], unanswered: [] },
+  };
+  globalThis.fetch = async (path) => Response.json(answers[path.split('?')[0]], { headers });
+  const [{ Names }, { show }] = await Promise.all([load('pages/names.js'), load('pages/staff/log.js')]);
+  const me = { kind: 'staff', member: 'north' };
+  return drawn(await show({ me, names: new Names(me, []), argument: '2196060' }));
+}
+
+test('a patient is headed by the hospital\'s number alone, and reads count their records', async () => {
+  const page = await logOf(Array.from({ length: 128 }, (_, at) => ({ ...READ, record: `r-${at}` })));
 
   assert.equal(page.querySelector('#found h2').textContent, 'Pia Weiss, no. 2196060');
-  assert.match(page.querySelector('#list tbody').textContent, /CareTrace: 128 laboratory results\s+77/);
+  assert.match(page.querySelector('#list tbody').textContent, /CareTrace: 128 laboratory results · Treatment\s+77/);
   assert.equal(page.querySelector('#list tbody a').getAttribute('href'), '#block/77');
+});
+
+test('the list of a patient has each disclosure with its purpose, and tells a permit from a reading', async () => {
+  const others = [{ purpose: 'HPAYMT' }, { state: 'not-served' }, { action: 'hold-record' }, { action: 'export-for-study' }];
+
+  const page = await logOf([READ, READ, ...others.map((each) => ({ ...READ, ...each }))]);
+
+  assert.deepEqual(page.all('#list td:nth-child(3) div').map((each) => each.wording), [
+    'Read through CareTrace: 1 laboratory result · Treatment (2 accesses)', 'Read through CareTrace: 1 laboratory result · Payment',
+    'Was permitted to read, and did not · Treatment', 'Got a copy of a record', 'Got records for a study, without names']);
+});
+
+test('the list of a patient says if it is only a part', async () => {
+  assert.doesNotMatch((await logOf([READ])).wording, /only the newer part|not registered here/);
+  assert.match((await logOf([READ], { history_from: 900 })).wording, /only the newer part/);
+  assert.match((await logOf([READ], { headers: { 'caretrace-only-for': 'north' } })).wording, /not registered here/);
+});
+
+test('the readings of the last days have their basis, and leave out patients who read their own records', async () => {
+  const line = { ...READ, served: true, sponsor: 'north', custodian: 'south' };
+  const page = await logOf([{ ...line, consent: 'c-1' }, { ...line, emergency: true }, { ...line, actor: PIA }]);
+
+  await page.querySelector('#recent button').happens('click');
+
+  assert.deepEqual(page.all('td[data-title=Basis]').map((each) => each.wording), ['Emergency', 'Consent']);
 });
 
 test('a source lacks its gaps, and also the days after it has stopped', () => {

@@ -44,7 +44,7 @@ assert.equal(byId(page, 'forged'), undefined);
 // The proofs are changed, or the list has a line that they lack.
 for (const where of ['/v1/looks/seals', '/v1/looks']) {
   const change = (answer, path) => (path === where ? answer.replace('"print"', '"read"').replace('"seal":null', '"seal":0') : answer);
-  assert.match(byId(await checkedPage(change), 'forged').wording, /The log of North Hospital is not as it was sealed/);
+  assert.match(byId(await checkedPage(change), 'forged').wording, /The log of North Hospital is not as it was first recorded/);
 }
 // A line that only the list hides comes back from the proof.
 const hide = (answer, path) => (path !== '/v1/looks' ? answer

@@ -195,7 +195,7 @@ test('a hospital that has listed records is not counted as a person', async () =
 test('a patient sees on the first page that somebody wants to replace their key', async () => {
   const alarms = async (recovery) => (await home({ [`/v1/people/${PIA}`]: { delegates: [], recovery } })).all('.alarm');
   const [alarm] = await alarms({ parties: [BEN], under_way: [{ started_by: BEN }] });
-  assert.match(alarm.textContent, /Somebody wants to replace your key/);
+  assert.match(alarm.textContent, /Somebody wants to replace your sign-in/);
   assert.equal(alarm.all('a')[0].getAttribute('href'), '#recovery');
   assert.deepEqual(await alarms({ parties: [BEN], under_way: [] }), []);
 });
@@ -304,36 +304,6 @@ test('a patient finds people by their hospital and their name', async () => {
 test('where a hospital has given up old blocks, a patient sees the newer part and is told so', async () => {
   const answers = { ...own, '/v1/status': { ...status, history_from: 900 }, ...listing(LINE) };
   assert.match((await page('seen', answers)).wording, /only the newer part.*Dr Ben Osei read 1 laboratory result/);
-});
-
-test('records are disclosed to those who got them, each time, and not to those who only might have', async () => {
-  const again = { ...LINE, time: '2026-05-01T10:05:00Z' };
-  const accesses = (query) => ({ accesses: query.get('fold') === 'false' ? [LINE, again, { ...LINE, state: 'not-served' }] : [LINE] });
-  const copy = { ...LINE, action: 'hold-record', actor: 'north', purpose: null, state: undefined };
-  const trail = { [`/v1/audit/patients/${PIA}`]: { entries: [copy, { ...copy, outcome: 'refused' }, LINE] } };
-  const drawing = await page('staff/disclosures', { ...trail, '/v1/status': status, '/v1/accesses': accesses }, { argument: PIA });
-  assert.equal(drawing.all('tbody')[0].all('tr').length, 3);
-  assert.match(drawing.textContent, /North Hospital\s+disclosures.copy/);
-  assert.match(drawing.textContent, /disclosures.scope/);
-  const newer = (query) => (query.get('after') === '901' ? accesses(query) : new Response('{"code": "history.incomplete"}', { status: 503 }));
-  const pruned = { ...trail, '/v1/status': { ...status, history_from: 900 }, '/v1/accesses': newer };
-  assert.match((await page('staff/disclosures', pruned, { argument: PIA })).textContent, /only the newer part/);
-});
-
-test('an export for a study is a disclosure, and a pull of its list of participants is none', async () => {
-  const pull = { ...LINE, action: 'pull-cohort', purpose: null, state: undefined, detail: null };
-  const trail = { [`/v1/audit/patients/${PIA}`]: { entries: [pull, { ...pull, detail: 'export' }] } };
-  const drawing = await page('staff/disclosures', { ...trail, '/v1/status': status, '/v1/accesses': { accesses: [] } }, { argument: PIA });
-  const rows = drawing.all('tbody')[0].all('tr');
-  assert.equal(rows.length, 1);
-  assert.match(rows[0].textContent, /Dr Ben Osei.*disclosures.export.*research/i);
-});
-
-test('a patient who reads their own records elsewhere is not listed among the people of a hospital', async () => {
-  const line = { ...LINE, served: true, sponsor: 'north', custodian: 'south' };
-  const elsewhere = async (more) => (await page('staff/readings', { '/v1/audit/network': { entries: [{ ...line, ...more }] } })).all('tbody tr').length;
-  assert.equal(await elsewhere({}), 1);
-  assert.equal(await elsewhere({ actor: PIA }), 0);
 });
 
 test('whoever judges an emergency sees what was read in it, and nothing else', async () => {

@@ -43,6 +43,15 @@ test('every sentence that a page names is there, and every one that is there has
   assert.deepEqual(unused, []);
 });
 
+test('patients read of seals, blocks and keys only in proofs', async () => {
+  const ofStaff = ['desk_', 'network_', 'officer_', 'pharmacy_', 'staff_'];
+  const ofProofs = /^(\w+\.block|logs\.(differs|match|waiting|closed|open|limits)|verify\.(line|sealed)|did\.log\.seal)$/;
+  for (const [code, jargon] of [['en', /(?<![.\w])(seal|block|key)(s|ed)?\b/i], ['de', /siegel|\bbl[oö]cke?\b|schlüssel(?!t)/i]]) {
+    const said = (await partsOf(code)).filter((_, at) => !ofStaff.includes(kinds[at])).flatMap(Object.entries);
+    assert.deepEqual(said.filter(([key, found]) => !ofProofs.test(key) && jargon.test(sentences(found).join(' '))), []);
+  }
+});
+
 test('each purpose for which these pages read has words in a list of disclosures', () => {
   const source = readFileSync(new URL('pages/my_records.js', web), 'utf8');
   const purposes = source.match(/[A-Z]+RQT/g);

@@ -1,9 +1,9 @@
 // Whose data some people or programs have reached: the facts for the notice of a breach, to print and as a table.
 import { number, stated, time, words } from '../../words/words.js';
-import { h, nothing, save } from '../view.js';
+import { doing, h, nothing, save } from '../view.js';
 import { lacksOf } from './coverage.js';
 import {
-  accountForms, accountWords, askNode, cut, facts, field, heading, kindWords, patientWords, periodOf, printButton, scopeWords, showIn,
+  accountForm, accountWords, askNode, cut, facts, field, heading, kindWords, patientWords, periodOf, printButton, scopeWords, showIn,
 } from './officer.js';
 import { table, when } from './table.js';
 
@@ -31,7 +31,10 @@ export function show(here) {
     showIn(place, report(await askNode(here, 'breach', { accounts, ...periodOf(form), noticed_ms: new Date(form.elements.noticed.value).getTime() })));
   }
   const more = field('noticed', words('breach.noticed'), { type: 'datetime-local', required: true });
-  return [heading('breach', words('breach.lead')), accountForms(here, 'breach', { more, needsFrom: true, label: words('breach.show'), send }), place];
+  const { parts, find } = accountForm(here, 'breach', { more, needsFrom: true, label: words('breach.show'), send });
+  const search = h('form', { id: 'breach-find', class: 'card fields', 'data-resume': true, onsubmit: doing(({ elements }) => find(elements.who.value)) },
+    field('who', words('officer.who'), { required: true, value: here.argument }), h('p', {}, h('button', {}, words('officer.find'))));
+  return [heading('breach', words('breach.lead')), h('div', { class: 'stack' }, search, parts), place];
 }
 
 function report(found) {
@@ -53,7 +56,7 @@ function report(found) {
       })],
       [words('breach.kinds'), found.kinds.map((each) => `${kindWords([each.kind])} (${number(each.patients)})`).join(', ')],
     ]),
-    rows.length ? table([words('officer.patient'), words('disclosures.when'), words('disclosures.what')], rows) : nothing(words('readings.none')),
+    rows.length ? table([words('officer.patient'), words('table.when'), words('table.what')], rows) : nothing(words('readings.none')),
     cut(rows.length, patients.length),
     h('p', { class: 'soft' }, words('breach.covered'), found.sources.map(({ name, since, delivered }) =>
       ` ${words('breach.source', { name, since: time(since), delivered: time(delivered) })}`)),

@@ -79,12 +79,12 @@ const staysOf = ({ stays }) => (stays.length ? stays.map(stayWords).join('; ') :
 function lookTable({ looks, people, patients }) {
   /** @type {[string, boolean, (look: Look) => unknown][]} */
   const every = [
-    ['disclosures.when', true, (each) => html`<label class="pick">
+    ['table.when', true, (each) => html`<label class="pick">
       <input type="checkbox" name="look" value=${each.look} ?checked=${!each.verdict}>${when(each.first)}</label>`],
-    ['disclosures.who', people > 1, (each) => named(personOf(each), each.department)],
+    ['table.who', people > 1, (each) => named(personOf(each), each.department)],
     ['officer.patient', patients > 1, (each) => patientCell(each.patient)],
     ['case.stays', patients > 1, staysOf],
-    ['disclosures.what', true, visitWords],
+    ['table.what', true, visitWords],
     ['inbox.why', new Set(looks.map(({ reasons }) => String(reasons))).size > 1, (each) => tags(each.reasons)],
     ['unusual.verdict', looks.some(({ verdict }) => verdict), (each) => each.verdict && named(words(`judged.${each.verdict}`), each.reason)],
   ];

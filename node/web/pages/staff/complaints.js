@@ -1,39 +1,31 @@
 // Finds a patient by number, name or complaint, shows their one list of accesses, and notes a complaint.
 import { foldOf, personKey, withMarks, withSameReads } from '../../js/looks.js';
-import { get } from '../../js/node.js';
-import { day, stated, time, words } from '../../words/words.js';
+import { ask, get } from '../../js/node.js';
+import { day, hasWords, stated, time, words } from '../../words/words.js';
 import { checkLogs, deedOf, findings, forgedCard, staffMember } from '../looks.js';
 import { counted, hasRead } from '../names.js';
 import { doing, h, nothing, say, several } from '../view.js';
 import { named } from './case_words.js';
 import { lacksOf } from './coverage.js';
 import { lineMarks } from './mistakes.js';
-import { askNode, field, heading, patientWords, printButton, showIn } from './officer.js';
+import { askNode, field, patientWords, printButton, showIn } from './officer.js';
 import { blockLink, table, when } from './table.js';
 
-export async function show(here) {
-  const place = h('div', { id: 'found' });
-  async function find({ elements: { text, born, line } }) {
-    place.replaceChildren();
-    place.dataset.line = line.value.toLowerCase().replace(/\s/g, '');
-    const { patients, more } = await askNode(here, 'patients', { text: text.value, birth_date: born.value });
-    if (patients.length === 1) return showPatient(here, place, patients[0]);
-    return showIn(place, !patients.length && nothing(words('officer.nobody')), more && nothing(words('officer.more')),
-      patients.map((each) => h('p', {}, h('button', { onclick: doing(() => showPatient(here, place, each)) }, patientWords(each)))));
-  }
-  const form = h('form', { id: 'find', class: 'card fields', 'data-resume': true, onsubmit: doing(find) },
-    field('text', words('complaints.text'), { required: true, value: here.argument }), field('born', words('complaints.born')),
-    field('line', words('complaints.line')), h('p', {}, h('button', { class: 'main' }, words('officer.find'))));
-  // The inbox links to a complaint by its number.
-  if (here.argument) await find(form);
-  return [heading('complaints', words('complaints.lead')), form, place];
+/** Show the patient who is meant, or a choice of those who fit. `line` is how the number of one access begins. */
+export async function findPatient(here, place, text, born = '', line = '') {
+  place.dataset.line = line.toLowerCase().replace(/\s/g, '');
+  const { patients, more } = await askNode(here, 'patients', { text, birth_date: born });
+  if (patients.length === 1) return showPatient(here, place, patients[0]);
+  return showIn(place, !patients.length && nothing(words('officer.nobody')), more && nothing(words('officer.more')),
+    patients.map((each) => h('p', {}, h('button', { onclick: doing(() => showPatient(here, place, each)) }, patientWords(each)))));
 }
 
 const whose = ({ did, id }) => ({ [did ? 'patient' : 'number']: id });
 
 async function fetchList({ me }, patient, isForPatient) {
   const query = { ...whose(patient), for_patient: isForPatient, limit: 1000 };
-  const list = await get(me, '/v1/officer/looks', query);
+  const answer = await ask(me, 'GET', `/v1/officer/looks?${new URLSearchParams(query)}`);
+  const list = { ...await answer.json(), isOnlyOurs: answer.headers.has('caretrace-only-for') };
   for (let page = list; page.next !== null;) {
     page = await get(me, '/v1/officer/looks', { ...query, before: page.next });
     list.looks.push(...page.looks);
@@ -51,17 +43,17 @@ async function showPatient(here, place, patient, isForPatient = false) {
   const { line } = place.dataset;
   const looks = withMarks(list.looks).filter((each) => (each.line ?? each.transaction).startsWith(line));
   const rows = rowsOf(here, looks);
-  const titles = ['disclosures.when', 'disclosures.who', 'disclosures.what', 'officer.block'].map((title) => words(title));
+  const titles = ['table.when', 'table.who', 'table.what', 'officer.block'].map((title) => words(title));
   showIn(place,
     h('h2', {}, patientWords(patient)),
     !isForPatient && patient.complaints.map((each) => h('p', { class: 'complaint' },
       words('complaints.one', { number: each.number, day: day(each.time), by: each.by }), ' ', each.note)),
+    list.isOnlyOurs && h('p', { id: 'only-ours' }, h('strong', {}, words('complaints.onlyOurs'))),
     line !== '' && h('p', {}, words('complaints.onlyLine', { line })),
     h('div', { id: 'list' }, rows.length ? table(titles.slice(0, rows.some(({ cells }) => cells[3]) ? 4 : 3), rows) : nothing(words('complaints.none'))),
     coverage(here, list).map((sentence) => h('p', { class: 'soft' }, sentence)), sealsOf(here, patient, list),
     h('p', { class: 'row' }, printButton(), h('button', { id: 'for-patient', onclick: doing(() => showPatient(here, place, patient, !isForPatient)) },
-      words(isForPatient ? 'complaints.forOfficer' : 'complaints.forPatient')),
-    patient.did && h('a', { class: 'button', href: `#disclosures/${encodeURIComponent(patient.did)}` }, words('complaints.disclosures'))),
+      words(isForPatient ? 'complaints.forOfficer' : 'complaints.forPatient'))),
     !isForPatient && lineMarks(here, patient.id, looks, () => showPatient(here, place, patient)),
     h('form', { id: 'complaint', class: 'card stack', onsubmit: note }, h('h2', {}, words('complaints.new')),
       h('div', { class: 'fields' }, field('number', words('complaints.number'), { required: true }), field('about', words('complaints.about'))),
@@ -125,7 +117,8 @@ function deed(line, same = [line]) {
   if (line.outcome !== 'ok') return words('entry.refused');
   if (line.action !== 'read') return words(`entry.${line.action}`);
   const done = hasRead(line) ? words(line.emergency ? 'entry.readInEmergency' : 'entry.read', { what: counted(same) }) : words('entry.permitted');
-  return line.ground ? `${done} · ${words(`ground.${line.ground}`)}` : done;
+  const purpose = hasWords(`purpose.${line.purpose}`) ? words(`purpose.${line.purpose}`) : line.purpose;
+  return [done, !line.emergency && purpose, line.ground && words(`ground.${line.ground}`)].filter(Boolean).join(' · ');
 }
 
 function coverage({ names }, { logs, patients, history_from: historyFrom, time: now }) {

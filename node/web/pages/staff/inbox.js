@@ -131,7 +131,7 @@ function complaintTask(here, listId, { number: name, note, due, patient }) {
     say(words('inbox.answered', { number: name }));
   });
   return {
-    kind: 'complaint', href: `#complaints/${encodeURIComponent(name)}`, due, who: '', whom: patientCell(patient), why: named(name, note),
+    kind: 'complaint', href: `#log/${encodeURIComponent(name)}`, due, who: '', whom: patientCell(patient), why: named(name, note),
     open: html`<button class="plain" @click=${answered}>${words('inbox.answer')}</button>`,
   };
 }
@@ -163,7 +163,7 @@ const deadline = (task) => (isOverdue(task)
  * @param {unknown} [tools]
  */
 const taskTable = (id, tasks, tools) => html`<div id=${id}>${table(
-  ['inbox.kind', 'disclosures.who', 'officer.patient', 'inbox.why', 'inbox.open', 'inbox.due'].map((title) => words(title)),
+  ['inbox.kind', 'table.who', 'officer.patient', 'inbox.why', 'inbox.open', 'inbox.due'].map((title) => words(title)),
   tasks.map((task) => ({
     data: { task: task.kind },
     cells: [html`<a href=${task.href}>${words(`task.${task.kind}`)}</a>`, task.who, task.whom, task.why, task.open, task.due && deadline(task)],

@@ -29,7 +29,7 @@ export async function show(here) {
 
 const places = ({ names }, each) => ({
   who: h('strong', {}, names.person(each.practitioner).name),
-  patient: h('a', { href: `#disclosures/${encodeURIComponent(each.patient)}` }, names.patient(each.patient)),
+  patient: h('a', { href: `#log/${encodeURIComponent(each.patient)}` }, names.patient(each.patient)),
 });
 
 async function dueCard(here, each) {

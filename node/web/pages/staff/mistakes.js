@@ -51,7 +51,7 @@ export function lineMarks(here, patient, looks, showAgain) {
   const lines = looks.filter(({ origin, member, source, mistaken }) =>
     origin === 'ehr' && member === here.me.member && !source.endsWith('caretrace-offices') && !mistaken);
   if (!lines.length) return null;
-  const rows = table(['disclosures.when', 'disclosures.who', 'disclosures.what', 'mistake.line'].map((title) => words(title)), lines.map((each) => ({
+  const rows = table(['table.when', 'table.who', 'table.what', 'mistake.line'].map((title) => words(title)), lines.map((each) => ({
     cells: [
       html`<label class="pick"><input type="checkbox" name="line" value=${each.line}>${when(each.time)}</label>`,
       each.actor_name ?? words('officer.unnamed'), deedOf(each), html`<span class="code">${each.line}</span>`,

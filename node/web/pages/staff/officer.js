@@ -4,7 +4,7 @@ import { hasWords, listed, number, time, words } from '../../words/words.js';
 import { nameAndBirth, shortName } from '../names.js';
 import { doing, h, lead, nothing, several } from '../view.js';
 
-const PAGES = ['complaints', 'people', 'readings', 'breach', 'reviews', 'deliveries'];
+const PAGES = ['log', 'breach', 'reviews', 'deliveries'];
 
 export const askNode = ({ me }, name, asked = {}) => post(me, `/v1/officer/${name}`, asked);
 
@@ -19,7 +19,7 @@ export const field = (name, label, attributes = {}) =>
   h('label', { class: 'field' }, label, h('input', { name, autocomplete: 'off', maxlength: 500, ...attributes }));
 export const facts = (pairs) =>
   h('dl', { class: 'facts side-by-side' }, pairs.filter(([, value]) => value).map(([name, value]) => [h('dt', {}, name), h('dd', {}, value)]));
-export const printButton = () => h('button', { type: 'button', onclick: () => print() }, words('disclosures.print'));
+export const printButton = () => h('button', { type: 'button', onclick: () => print() }, words('table.print'));
 
 /** Show something in a place, and take the keyboard and screen readers there. */
 export function showIn(place, ...content) {
@@ -62,10 +62,10 @@ export function periodOf({ elements: { from, until } }) {
 }
 
 /**
- * Two forms: one finds accounts, and the other has those that were found so far, a period, and `more` fields. `send` gets
- * the second form and the keys of the chosen accounts.
+ * A form with the accounts that `find` has found so far, a period, and `more` fields. `send` gets
+ * the form and the keys of the chosen accounts.
  */
-export function accountForms(here, id, { more = [], needsFrom = false, label, send }) {
+export function accountForm(here, id, { more = [], needsFrom = false, label, send }) {
   const choices = h('div', { class: 'stack' });
   const message = h('div', { role: 'status' });
   const chosen = () => [...choices.querySelectorAll(':checked')].map(({ value }) => value);
@@ -76,14 +76,13 @@ export function accountForms(here, id, { more = [], needsFrom = false, label, se
   h('fieldset', {}, h('legend', {}, words('officer.accounts')), choices),
   h('div', { class: 'fields' }, field('from', words(needsFrom ? 'officer.from' : 'officer.fromMonth'), { type: 'date', required: needsFrom }),
     field('until', words('officer.until'), { type: 'date' }), more, h('p', {}, h('button', { class: 'main' }, label))));
-  const find = doing(async ({ elements }) => {
-    const { accounts, more: hasMore } = await askNode(here, 'accounts', { text: elements.who.value });
+  async function find(text) {
+    const { accounts, more: hasMore } = await askNode(here, 'accounts', { text });
     for (const unchosen of choices.querySelectorAll('input:not(:checked)')) unchosen.closest('label').remove();
     const kept = chosen();
     choices.append(...accounts.filter(({ key }) => !kept.includes(key)).map((each) => several('account', each.key, accountWords(each), accounts.length === 1)));
     message.replaceChildren(accounts.length && !hasMore ? '' : nothing(words(hasMore ? 'officer.more' : 'officer.nobody')));
     form.hidden = !choices.childElementCount;
-  });
-  return h('div', { class: 'stack' }, h('form', { id: `${id}-find`, class: 'card stack', 'data-resume': true, onsubmit: find },
-    h('div', { class: 'fields' }, field('who', words('officer.who'), { required: true, value: here.argument }), h('p', {}, h('button', {}, words('officer.find')))), message), form);
+  }
+  return { parts: [message, form], find };
 }

@@ -2,12 +2,13 @@
 import { words } from '../../words/words.js';
 import { h, nothing } from '../view.js';
 import {
-  accountForms, accountWords, askNode, cut, facts, heading, patientWords, periodOf, printButton, scopeWords, showIn, visitWords,
+  accountForm, accountWords, askNode, cut, facts, patientWords, periodOf, printButton, scopeWords, showIn, visitWords,
 } from './officer.js';
 import { table, when } from './table.js';
 
-export function show(here) {
-  const place = h('div', { id: 'found' });
+/** Returns a function that finds accounts by a text, and gives the form that shows their accesses. */
+export function employeeList(here) {
+  const place = h('div');
   async function send(form, accounts) {
     place.replaceChildren();
     const found = await askNode(here, 'person', { accounts, ...periodOf(form), limit: 1000 });
@@ -17,11 +18,16 @@ export function show(here) {
     showIn(place,
       facts([[words('officer.accounts'), found.accounts.map(accountWords).join('; ')], [words('officer.lines'), scopeWords(found.scope)]]),
       h('h2', {}, words('people.looked')),
-      visits.length ? table([words('disclosures.when'), words('officer.patient'), words('disclosures.what')], visits) : nothing(words('readings.none')),
+      visits.length ? table([words('table.when'), words('officer.patient'), words('table.what')], visits) : nothing(words('readings.none')),
       cut(visits.length, found.total), h('h2', {}, words('people.searched')),
-      searches.length ? table([words('disclosures.when'), words('people.typed'), words('people.found')], searches) : nothing(words('readings.none')),
+      searches.length ? table([words('table.when'), words('people.typed'), words('people.found')], searches) : nothing(words('readings.none')),
       cut(searches.length, found.searches_total), found.searches_damaged > 0 && h('p', {}, words('people.damaged')),
       h('p', { class: 'row' }, printButton()));
   }
-  return [heading('people', words('people.lead')), accountForms(here, 'person', { label: words('people.show'), send }), place];
+  const { parts, find } = accountForm(here, 'person', { label: words('people.show'), send });
+  return async (text) => {
+    await find(text);
+    place.replaceChildren();
+    return [parts, place];
+  };
 }

@@ -2,13 +2,11 @@
 import { getAll } from '../../js/node.js';
 import { words } from '../../words/words.js';
 import { counted, together } from '../names.js';
-import { html, omitted } from '../template.js';
+import { html } from '../template.js';
 import { named } from './case_words.js';
-import { heading } from './officer.js';
 import { blockLink, table, when } from './table.js';
 
 const DAY_MS = 86_400_000;
-const DAYS = ['7', '30', '365'];
 
 /**
  * The question that a line of the trail belongs to; null if it is of no interest here.
@@ -32,10 +30,12 @@ function basisOf({ outcome, emergency, case: opened, ground, consent, study }) {
   return words(study ? 'readings.study' : consent ? 'readings.consent' : 'readings.delegation');
 }
 
-/** @param {any} here */
-export async function show({ me, names, argument }) {
-  const days = DAYS.includes(argument) ? argument : DAYS[0];
-  const query = { member: me.member, from: new Date(Date.now() - Number(days) * DAY_MS).toISOString() };
+/**
+ * @param {any} here
+ * @param {number} days
+ */
+export async function recentReadings({ me, names }, days) {
+  const query = { member: me.member, from: new Date(Date.now() - days * DAY_MS).toISOString() };
   /** @type {[any[], { name: string, predecessors?: string[] }[]]} */
   const [lines, members] = await Promise.all([
     getAll(me, '/v1/audit/network', query, 'entries', 'after'), getAll(me, '/v1/members', {}, 'members', 'after'),
@@ -49,15 +49,11 @@ export async function show({ me, names, argument }) {
     const { name, about } = names.person(line.actor);
     return {
       data: { finding: line.finding },
-      cells: [when(line.time), named(name, about), line.patient && names.patient(line.patient), counted(same),
-        basisOf(line), words(`readings.${line.finding}`), blockLink(line.height)],
+      cells: [when(line.time), named(name, about), line.patient && html`<a href="#log/${encodeURIComponent(line.patient)}">${names.patient(line.patient)}</a>`,
+        counted(same), basisOf(line), words(`readings.${line.finding}`), blockLink(line.height)],
     };
   });
-  const titles = ['disclosures.when', 'disclosures.who', 'officer.patient', 'disclosures.what', 'readings.basis', 'inbox.kind', 'officer.block'];
-  return html`<div class="officer stack">
-    <div>${heading('readings', words('readings.lead'))}
-      <p class="periods no-print">${DAYS.map((each) => html`
-        <a href="#readings/${each}" aria-current=${each === days ? 'true' : omitted}>${words('readings.days', { count: Number(each) })}</a>`)}</p></div>
-    ${rows.length ? table(titles.map((title) => words(title)), rows) : html`<p class="none">${words('readings.none')}</p>`}
-  </div>`;
+  const titles = ['table.when', 'table.who', 'officer.patient', 'table.what', 'readings.basis', 'inbox.kind', 'officer.block'];
+  return html`<div><h2>${words('readings.days', { count: days })}</h2><p class="soft">${words('readings.lead')}</p></div>
+    ${rows.length ? table(titles.map((title) => words(title)), rows) : html`<p class="none">${words('readings.none')}</p>`}`;
 }

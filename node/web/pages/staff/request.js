@@ -31,7 +31,7 @@ export async function show(here) {
         <section class="card stack" id="asked-for">
           ${request.words ? html`<blockquote>${request.words}</blockquote>` : html`<p class="soft">${words('asked.noWords')}</p>`}
           ${facts(factsOf(request))}
-          <p><a href="#complaints/${encodeURIComponent(patient)}">${words('asked.toList')}</a></p>
+          <p><a href="#log/${encodeURIComponent(patient)}">${words('asked.toList')}</a></p>
         </section>
         ${others.length ? html`<section class="card tight"><h2>${words('asked.others')}</h2><ul class="lines">${others.map((each) => html`
           <li><a href=${addressOf(each)}>${words(`task.${each.kind}`)}, ${day(each.time)}</a>${words(`asked.is.${each.outcome ?? 'open'}`)}</li>`)}</ul></section>` : omitted}
