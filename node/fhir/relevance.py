@@ -32,10 +32,12 @@ _STAYS = frozenset({"IMP", "ACUTE", "NONAC", "EMER", "OBSENC", "SS"})
 _GOING_ON = frozenset({"in-progress", "arrived", "triaged", "onleave"})
 # As in ``node/web/pages/summary/values.js``.
 _CRITICAL = frozenset({"HH", "LL", "AA"})
-_CRITICAL_NAME = re.compile(r"\b(critical|panic|kritisch)", re.IGNORECASE)
+_CRITICAL_NAME = re.compile(r"\b(critical|crit\b|panic|kritisch)", re.IGNORECASE)
 # As in ``node/web/pages/summary/alerts.js``.
 _DIRECTIVES = frozenset({"adr", "acd", "dnr", "polst", "hcd", "75320-2", "42348-3", "84095-9"})
-_NO_RESUSCITATION = frozenset({"304253006", "Z66"})
+_NO_RESUSCITATION = re.compile(
+    r"^(304253006|Z66)|\b(DNA?R|DNACPR|do not (attempt )?resuscitat|keine reanimation)", re.IGNORECASE
+)
 _ENDED = frozenset({"inactive", "resolved", "revoked", "rejected", "entered-in-error"})
 
 
@@ -55,12 +57,13 @@ def _is_lasting(kind: str, resource: dict[str, Any]) -> bool:
     texts = partial(_texts, resource)
     holds = not texts("status", "clinicalStatus.coding.code", "verificationStatus.coding.code") & _ENDED
     match kind:
-        case "Flag" | "AdverseEvent":
+        case "Flag" | "AdverseEvent" | "DetectedIssue":
             return holds
         case "Consent":
             return holds and bool(texts("scope.coding.code", "category.coding.code") & _DIRECTIVES)
         case "ServiceRequest":
-            return holds and bool(resource.get("doNotPerform") or texts("code.coding.code") & _NO_RESUSCITATION)
+            names = texts("code.coding.code", "code.coding.display", "code.text")
+            return holds and bool(resource.get("doNotPerform") or any(map(_NO_RESUSCITATION.search, names)))
         case "Encounter":
             return bool(texts("status") & _GOING_ON and texts("class.code") & _STAYS)
         case "MedicationRequest" | "MedicationStatement":
@@ -70,9 +73,9 @@ def _is_lasting(kind: str, resource: dict[str, Any]) -> bool:
             return holds and texts("category.coding.code") != {"encounter-diagnosis"}
         case "Observation" | "DiagnosticReport":
             flags = [f"{part}interpretation" for part in ("", "component.", "contained.")]
-            names = texts(*(f"{flag}.{name}" for flag in flags for name in ("text", "coding.display")))
+            names = texts(*(f"{flag}.{name}" for flag in flags for name in ("text", "coding.display", "coding.code")))
             return bool(
-                texts(*(f"{flag}.coding.code" for flag in flags)) & _CRITICAL
+                {name.upper() for name in names} & _CRITICAL
                 or any(map(_CRITICAL_NAME.search, names))
                 or any(map(_CRITICAL_NAME.match, texts("conclusion")))
                 or texts("code.coding.code") & (_BLOOD_GROUP | {_PREGNANCY_STATUS})

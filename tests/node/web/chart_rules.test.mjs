@@ -105,6 +105,46 @@ test('entries with one general code keep their own names and reactions', async (
   ['Penicillin: Anaphylaxis', 'Strawberries: Itching', 'Antithrombin deficiency recorded 2020', 'Protein C deficiency recorded 2020']);
 });
 
+test('entries with one text stay apart if their codes say more', async () => {
+  const both = (text, ...displays) => displays.map((display) => ({ text, coding: [{ code: display, display }] }));
+  const records = [
+    ...both('Drug allergy', 'Aspirin', 'Penicillin G').map((code) => allergy(code)),
+    ...both('Methotrexate', 'Methotrexate 10 MG', 'Methotrexate 2.5 MG').map((code) => order('', 1, { medicationCodeableConcept: code })),
+    ...both('Diabetes', 'Diabetes insipidus', 'Type 1 diabetes').map((code) => ({ resourceType: 'Condition', code })),
+  ];
+  assert.deepEqual((await seen(records.map(north))).map((line) => line.split('coded as ')[1]),
+    ['Aspirin', 'Penicillin G', 'Methotrexate 10 MG', 'Methotrexate 2.5 MG', 'Diabetes insipidus', 'Type 1 diabetes']);
+});
+
+test('a stop marks its medicine however the other hospital spells it, and no other medicine', async () => {
+  const concerned = ['Apixaban tablets', 'Eliquis (apixaban) 5 mg', 'APIXABAN ORAL', 'Apixaban-ratiopharm 5mg', 'Aspirin/Apixaban'];
+  const others = ['Rivaroxaban 5 mg tablets', 'Insulin lispro'];
+  const stops = ['Apixaban 5 mg tablets', 'Insulin glargine'].map((name) => south(stop(name, 9, 'Bleeding')));
+  const marked = (await seen([...[...concerned, ...others].map((name) => north(order(name, 5))), ...stops])).filter((line) => line.includes('stopped at South'));
+  assert.deepEqual([...concerned, ...others].filter((name) => marked.some((line) => line.startsWith(`Check ${name}`))), concerned);
+});
+
+const narrative = (text) => ({ text: { div: `<div><p>${text}</p></div>` } });
+const condition = (text, ...states) => ({ resourceType: 'Condition', code: { text }, clinicalStatus: { coding: states.map((code) => ({ code })) } });
+const culture = (valueString, days, flag) => result(coded('Blood culture', '600-7'), 0, days, flag, [], { valueQuantity: undefined, valueString });
+for (const [what, expected, ...records] of [
+  ['the own words of a denial', /Latex: anaphylaxis/, allergy(coded('No drug allergy. Latex: anaphylaxis', '409137002')), allergy({ text: 'Pollen' })],
+  ['the reaction of a denial', /Check None.*Anaphylaxis/, allergy({ text: 'None' }, 'Anaphylaxis', { criticality: 'high' })],
+  ['the narrative of an entry without a name', /Latex.*Nuts.*Warfarin.*Myasthenia/, allergy(undefined, '', narrative('Latex')), allergy(undefined, '', narrative('Nuts')),
+    order(undefined, 2, narrative('Warfarin')), { resourceType: 'Condition', ...narrative('Myasthenia') }],
+  ['an anaphylaxis that is over', /despite the others.*Anaphylaxis to penicillin/, DENIAL.content, condition('Anaphylaxis to penicillin', 'resolved')],
+  ['a problem that one coding calls active', /Asthma/, condition('Asthma', 'inactive', 'active')],
+  ['an allergy inside a list', /^Penicillin: Rash$/, { resourceType: 'List', entry: [{ deleted: true, item: { reference: '#b' } }],
+    contained: [allergy({ text: 'Penicillin' }, 'Rash', { id: 'a' }), allergy({ text: 'Latex' }, 'Rash', { id: 'b' })] }],
+  ['an order that was completed yesterday with a note', /Warfarin.*Bleeding/, order('Warfarin', 100, { status: 'completed', note: [{ text: 'Bleeding' }], meta: { lastUpdated: ago(1) } })],
+  ['a completed prescription that is still valid', /Lithium/, order('Lithium', 50, { status: 'completed', dispenseRequest: { validityPeriod: { end: ago(-40) } } })],
+  ['each germ before a sterile culture', /E. coli.*MRSA/, culture('MRSA', 3, 'A'), culture('E. coli', 2, 'A'), culture('No growth', 1, 'N')],
+  ['an earlier result that only its note calls critical', /7.5/, result(POTASSIUM, 7.5, 2, null, [], { note: [{ text: 'Critical value' }] }), result(POTASSIUM, 4, 1, 'N')],
+  ['a critical flag in another spelling', /Danger.*Danger/, result(POTASSIUM, 7, 2, 'hh'), result(TROPONIN, 840, 2, 'CRIT')],
+  ['an order not to resuscitate without a code', /Danger DNR/, { resourceType: 'ServiceRequest', status: 'active', code: { text: 'DNR/DNI' } }],
+  ['a detected interaction', /Warning: Warfarin with miconazole/, { resourceType: 'DetectedIssue', status: 'final', detail: 'Warfarin with miconazole' }],
+]) test(`${what} is in sight`, async () => assert.match((await seen(records.map(north))).join(' | '), expected));
+
 test('a medicine that the patient reports taking is current', async () => {
   const { page } = await openChart([north(order('Rivaroxaban', 5, { intent: 'plan', reportedBoolean: true }))]);
   assert.deepEqual(sightOf(page).entries.map(({ group, text }) => [group, text]), [['current', 'Rivaroxaban daily 21 Dec 2026 North reported as taken']]);

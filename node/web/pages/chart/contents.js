@@ -69,7 +69,8 @@ export class Contents {
     const isElsewhere = id === 'allergies' && this.summary.sections.some(({ lines }) => lines.some(({ isAllergy }) => isAllergy));
     if (!hasGap && !isElsewhere && section.lines.every(({ isDenial, isQuiet, passage }) => isDenial || isQuiet || saysNone({ text: passage }))) return section;
     const title = words(hasGap ? 'chart.denialWithGap' : 'chart.denialContradicted');
-    return { ...section, lines: section.lines.map((line) => (line.isDenial ? { ...line, title, isQuiet: true } : line)) };
+    const doubted = (/** @type {Line} */ line) => ({ ...line, title, isQuiet: true, notes: line.hasOwnWords ? [`“${line.title}”`, ...line.notes] : line.notes });
+    return { ...section, lines: section.lines.map((line) => (line.isDenial ? doubted(line) : line)) };
   }
 
   /**

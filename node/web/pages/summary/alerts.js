@@ -1,8 +1,8 @@
 // Alerts: flags, and what hospitals write in other resources to the same end, such as an order not to resuscitate.
 import { words } from '../../words/words.js';
 import { namesAllergy } from './allergies.js';
-import { alike, codes, hasCode, line, list, named, notesOf, Section, statusWords, string, unique } from './entries.js';
-import { NO_RESUSCITATION } from './problems.js';
+import { alike, hasCode, line, list, named, notesOf, Section, statusWords, string, unique } from './entries.js';
+import { forbidsResuscitation } from './problems.js';
 
 /** @typedef {import('./contents.js').Entry} Entry */
 /** @typedef {import('./elements.js').Fhir} Fhir */
@@ -20,9 +20,10 @@ const labelled = (key, name) => [words(key), name].filter(Boolean).join(': ');
 const TITLES = new Map(Object.entries({
   Flag: (/** @type {Fhir} */ { code }) => named(code) || words('chart.note'),
   ServiceRequest: (/** @type {Fhir} */ { code, doNotPerform }) => (doNotPerform === true ? labelled('chart.notToDo', named(code))
-    : codes(code).some((/** @type {string} */ each) => NO_RESUSCITATION.test(each)) && named(code)),
+    : forbidsResuscitation(code) && named(code)),
   Consent: (/** @type {Fhir} */ { scope, category, provision }) => (hasCode(scope, 'adr') || list(category).some((each) => hasCode(each, ...DIRECTIVES)))
     && labelled('chart.directive', namesOf(category)) + (provision ? ` (${words('chart.seeRecord')})` : ''),
+  DetectedIssue: (/** @type {Fhir} */ { code, detail }) => labelled('chart.detectedIssue', unique([named(code), string(detail)]).join(', ')),
   AdverseEvent: (/** @type {Fhir} */ { event, suspectEntity }) =>
     labelled('chart.adverseEvent', unique([named(event), ...list(suspectEntity).map((each) => string(each?.instance?.display))]).join(', ')),
 }));

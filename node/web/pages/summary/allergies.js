@@ -2,7 +2,8 @@
 import { words } from '../../words/words.js';
 import { denialLines, isDenial } from './denials.js';
 import {
-  aboutOther, alike, codes, dayAndHospital, hasCode, isRefuted, isWithdrawn, line, list, named, notesOf, relating, Section, specificCodes, string, unique,
+  aboutOther, alike, codedAs, codes, dayAndHospital, endAmong, hasCode, isRefuted, isWithdrawn, line, list, named, narrativeOf, notesOf, relating,
+  Section, specificCodes, string, unique,
 } from './entries.js';
 
 const NOT_ASKED = ['no-allergy-info', '1631000175102'];
@@ -13,7 +14,7 @@ const ALLERGY_CODES = /^(Z88|Z91\.?0|T78\.?[0-24]|T88\.?6)/;
 
 const allergen = (name) => name.toLowerCase().replace(/^(allergy|intolerance|hypersensitivity|allergic reaction) (to|caused by) /, '')
   .replace(/^allergie gegen /, '').replace(/[ -]?(allergy|allergie|intolerance|hypersensitivity)$/, '').replace(/s$/, '');
-const endOf = ({ resource }) => ['resolved', 'inactive'].find((code) => hasCode(resource.clinicalStatus, code));
+const endOf = ({ resource }) => endAmong(resource, 'resolved', 'inactive');
 const saysNone = ({ resource }) => isDenial(resource.code) && !list(resource.reaction).some((each) => named(each?.substance));
 const isNotAsked = ({ resource }) => hasCode(resource.code, ...NOT_ASKED);
 
@@ -56,6 +57,7 @@ export function allergyFacts(said) {
 }
 
 const remarksOf = (entry) => unique([
+  named(entry.resource.code) ? codedAs(entry.resource.code) : narrativeOf(entry.resource),
   endOf(entry) ? words('chart.pastAllergy', { status: words(`chart.${endOf(entry)}`) }) : entry.isHigh && words('chart.highRisk'),
   isNotAsked(entry) ? words('chart.notAsked') : hasCode(entry.resource.verificationStatus, 'unconfirmed') && words('chart.unconfirmed'),
   entry.resource.type === 'intolerance' && words('chart.intolerance'), ...notesOf(entry.resource).filter((note) => !entry.signs.includes(note)),

@@ -21,6 +21,7 @@ import { unknownModifiers } from './modifiers.js';
  */
 
 const DEPTH_MAX = 4;
+const FACTS = /^(AllergyIntolerance|Condition|Flag|Immunization|Medication\w+|Observation|Procedure)$/;
 
 /** @param {{base64: string, type: string}} attachment */
 function attachedResource({ base64, type }) {
@@ -30,6 +31,19 @@ function attachedResource({ base64, type }) {
   } catch {
     return null; // It is not base64, and counts as a document that is not summarised.
   }
+}
+
+/**
+ * The entries that a list or a letter holds in itself. They may refer to each other.
+ * @param {Fhir} resource
+ * @returns {Fhir[]}
+ */
+function containedEntries({ resourceType, status, contained, entry }) {
+  if (!['List', 'Composition'].includes(resourceType) || status === 'retired') return [];
+  const deleted = list(entry).filter((each) => each?.deleted === true).map(({ item }) => item?.reference);
+  const isFact = (/** @type {Fhir} */ each) => FACTS.test(string(each?.resourceType));
+  const others = list(contained).filter((each) => !isFact(each));
+  return list(contained).filter((each) => isFact(each) && !deleted.includes(`#${each.id}`)).map((each) => ({ contained: others, ...each }));
 }
 
 /**
@@ -46,7 +60,8 @@ function resourcesIn(resource, fullUrl, inherited, depth = 0) {
   }
   const isStanding = ![resource.status, resource.docStatus].some((status) => ['entered-in-error', 'superseded'].includes(status));
   const attached = isStanding && depth < DEPTH_MAX ? attachmentsOf(resource).map(attachedResource).filter(Boolean) : [];
-  return [{ resource, fullUrl, modifiers }, ...attached.flatMap((each) => resourcesIn(each, '', modifiers, depth + 1))];
+  const listed = isStanding && depth < DEPTH_MAX ? containedEntries(resource) : [];
+  return [{ resource, fullUrl, modifiers }, ...[...attached, ...listed].flatMap((each) => resourcesIn(each, '', modifiers, depth + 1))];
 }
 
 /**

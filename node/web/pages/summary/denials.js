@@ -1,8 +1,8 @@
 // Entries that say that there is nothing, such as "no known allergy". The page shows one only if its section is complete.
 import { words } from '../../words/words.js';
-import { alike, dayWords, hasCode, line, named, notesOf } from './entries.js';
+import { alike, dayWords, hasCode, line, named, notesOf, string, unique } from './entries.js';
 
-/** @typedef {import('./contents.js').Entry} Entry */
+/** @typedef {import('./contents.js').Entry & {title: string, signs?: string, isHigh?: boolean}} Denial */
 
 // SNOMED CT, and the International Patient Summary.
 const CODES = ['716186003', '160244002', '409137002', '428607008', '429625007', '428197003', '716184000', '1003774007', '787481004', '160245001',
@@ -12,10 +12,20 @@ const WORDS = /^(nk[def]?a|none( known)?|nil known|no known (\w+ ){1,3}allerg(y|
 /** @param {unknown} concept */
 export const isDenial = (concept) => hasCode(concept, ...CODES) || WORDS.test(named(concept));
 
+/** @type {(entry: Denial) => string[]} */
+const remarksOf = ({ signs, isHigh, resource }) => unique([signs, isHigh && words('chart.highRisk'), ...notesOf(resource)]);
+
+/** @type {(entry: Denial) => boolean} Whether somebody wrote more than "none", as in "No drug allergy. Latex: anaphylaxis". */
+const hasOwnWords = ({ title, resource }) => !WORDS.test(title) && title === string((resource.code ?? resource.medicationCodeableConcept)?.text);
+
 /**
  * A line for each hospital's denial, which names the hospital and the day.
- * @param {(Entry & {title: string})[]} entries
+ * @param {Denial[]} entries
  */
-export const denialLines = (entries) => alike(entries, (/** @type {typeof entries[0]} */ { title, hospital, resource }) => [title, hospital, notesOf(resource)])
-  .map((same) => line(same, { title: same[0].title, rank: 9, isDenial: true, notes: [
-    words('chart.statedBy', { hospital: same[0].hospital, day: dayWords(same[0].when) }), ...notesOf(same[0].resource)] }));
+export const denialLines = (entries) => alike(entries, (/** @type {Denial} */ each) => [each.title, each.hospital, remarksOf(each)]).map((same) => {
+  const [first] = same;
+  return line(same, {
+    title: first.title, rank: 9, isDenial: true, hasOwnWords: hasOwnWords(first), mark: first.isHigh ? 'check' : '',
+    notes: [words('chart.statedBy', { hospital: first.hospital, day: dayWords(first.when) }), ...remarksOf(first)],
+  });
+});

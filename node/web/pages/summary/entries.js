@@ -1,6 +1,7 @@
 // What all sections of the summary share: how they read FHIR elements, group entries, and count what they leave out.
 // Files come from many systems, so nothing here relies on a field being there, or of its kind.
 import { list, readable } from '../../js/fhir.js';
+import { plainText } from '../../js/note_text.js';
 import { hasWords, stated, words } from '../../words/words.js';
 import { newestFirst } from './dates.js';
 
@@ -35,6 +36,15 @@ export const TAG = new RegExp(` \\((${TAGS.join('|')})\\)$`);
 export const named = (concept) => rawName(concept).replace(TAG, '');
 /** The codes that say what something is, each as `system|code`. */
 export const specificCodes = (concept) => unique(codings(concept).filter(isSpecific).map(({ system, code }) => `${string(system)}|${code}`)).sort();
+export const wordsIn = (text) => text.toLowerCase().match(/\p{L}+|\d+(?:[.,]\d+)?/gu) ?? [];
+/** A note with the name of a code that says more than the text, as "Penicillin G" does beside "Drug allergy"; else empty. */
+export function codedAs(concept) {
+  const written = wordsIn(named(concept));
+  const names = unique(codings(concept).filter(isSpecific).map(({ display }) => string(display).replace(TAG, '')));
+  return names.length && names.every((name) => wordsIn(name).some((word) => !written.includes(word))) ? words('chart.codedAs', { name: names[0] }) : '';
+}
+/** A resource's own text for people. It is all that some entries have in place of a name. */
+export const narrativeOf = (resource) => plainText(string(resource.text?.div)).replace(/\s+/g, ' ').trim();
 /** Germany writes the side of the body, and whether a diagnosis is suspected or excluded, in extensions of a coding. */
 export const qualifiersOf = (concept) => unique(codings(concept).flatMap(({ extension }) => list(extension)).map((each) => {
   const [kind] = string(each?.url).match(/(seitenlokalisation|diagnosesicherheit)$/) ?? [];
@@ -61,7 +71,7 @@ export function unknownWords(entries) {
   return names.length ? words('chart.notUnderstood', { names: names.join(', ') }) : '';
 }
 
-const inOrderOfAge = (a, b) => newestFirst(a, b) || a.record.localeCompare(b.record);
+export const inOrderOfAge = (a, b) => newestFirst(a, b) || a.record.localeCompare(b.record);
 
 /** Group the entries that read the same, the newest first. `wordsOf` returns all that their line says, so none of them hides another. */
 export const alike = (entries, wordsOf) =>
@@ -88,6 +98,9 @@ export function grouped(items, keyOf) {
 
 export const isWithdrawn = ({ resource }) =>
   [resource.status, resource.docStatus, ...codes(resource.verificationStatus)].includes('entered-in-error');
+/** Which of some `ends` is a resource's clinical status. None is, if another coding calls it active. */
+export const endAmong = ({ clinicalStatus: status }, ...ends) =>
+  (hasCode(status, 'active', 'recurrence', 'relapse') ? undefined : ends.find((code) => hasCode(status, code)));
 export const isRefuted = ({ resource }) => hasCode(resource.verificationStatus, 'refuted');
 
 /**

@@ -5,7 +5,8 @@ import { denialLines, isDenial } from './denials.js';
 import { dosageOf, dosagesIn } from './dosage.js';
 import { Elements, ratioWords } from './elements.js';
 import {
-  aboutOther, alike, byWhom, dayWords, line, list, named, notesOf, relating, Section, specificCodes, statusWords, string, unique, writtenName,
+  aboutOther, alike, byWhom, codedAs, codings, dayWords, inOrderOfAge, line, list, named, narrativeOf, notesOf, relating, Section, specificCodes, statusWords, string,
+  unique, wordsIn, writtenName,
 } from './entries.js';
 import { periodWords, phaseOf } from './timing.js';
 
@@ -32,6 +33,18 @@ function substance(name) {
   return parts[0] ? `${parts.sort().join('+')}@${place}` : '';
 }
 
+// Many unrelated products begin with one of these.
+const FAMILIES = /^(insulin|vitamine?|sodium|natrium|potassium|kalium|calcium|magnesium|acide?|human|product|oral|unknown|other)$/;
+
+/** The first word of each of a medicine's names, and all their words. */
+function spelling(names) {
+  const all = names.map((name) => wordsIn(name).filter((word) => /^\p{L}{4}/u.test(word)));
+  return { heads: all.map(([head]) => head).filter((head) => head && !FAMILIES.test(head)), all: all.flat() };
+}
+
+/** A stop of apixaban also concerns "Eliquis (apixaban)", "Apixaban tablets", and a product of two substances. */
+const mayConcern = ({ spelled: a }, { spelled: b }) => a.heads.some((head) => b.all.includes(head)) || b.heads.some((head) => a.all.includes(head));
+
 const isReported = ({ reportedBoolean, reportedReference }) => reportedBoolean === true || Boolean(reportedReference);
 // US Core writes a medicine that the patient reports taking as a reported plan.
 const isProposed = (resource) => PROPOSED.includes(resource.intent) && !(resource.intent === 'plan' && isReported(resource));
@@ -43,7 +56,9 @@ function stateOf({ resource, type, when }, now) {
   if (STOPPED.includes(resource.status)) return 'stopped';
   if (resource.status === 'completed') {
     if (resource.statusReason) return 'stopped';
-    const last = dated([when, ...periods.map((period) => string(period?.end))].sort().at(-1), now);
+    // A note may be the reason for a stop, written on the day of the last change.
+    const ends = [...periods, resource.dispenseRequest?.validityPeriod].map((period) => period?.end);
+    const last = dated([when, ...ends, resource.note && resource.meta?.lastUpdated].map(string).sort().at(-1), now);
     if (['MedicationDispense', 'MedicationAdministration'].includes(type)) return yearsOld(last, now) > RECENT_YEARS ? 'ended' : 'given';
     return last.isFuture || yearsOld(last, now) < COURSE_YEARS ? 'completed' : 'ended';
   }
@@ -98,12 +113,16 @@ export function medicines(entries, find, now) {
     const [state, facts] = [stateOf(entry, now), medicineFacts(entry, find, now)];
     return {
       ...entry, state, facts, name, title: name || words('chart.unnamedMedicine'), keys: [...specificCodes(concept), ...[name, ...ingredients].filter((each) => !each.startsWith('?')).map(substance)],
-      contents: ingredients.length > 0 && name !== ingredients.join(' / ') && words('chart.contains', { ingredients: ingredients.join(' / ') }),
+      spelled: spelling([name, ...ingredients, ...codings(concept).map(({ display }) => string(display))]),
+      contents: ingredients.length > 0 && name !== ingredients.join(' / ') ? words('chart.contains', { ingredients: ingredients.join(' / ') })
+        : name ? codedAs(concept) : narrativeOf(entry.resource),
       dosage: dosageOf(entry.resource, now).text, said: notesOf(entry.resource), isDenial: state === 'current' && isDenial(concept),
     };
   });
   section.lines.push(...denialLines(all.filter((each) => each.isDenial)));
-  const related = relating(all, ({ keys }) => keys);
+  const sameSubstance = relating(all, ({ keys }) => keys);
+  const stops = all.filter(({ state }) => ['stopped', 'forbidden'].includes(state)).sort(inOrderOfAge);
+  const related = (entry) => (entry.state === 'current' ? [...sameSubstance(entry), ...stops.filter((stop) => mayConcern(stop, entry))] : []);
   const isOver = (entry) => entry.state === 'ended' || (entry.state === 'stopped' && yearsOld(stoppedBy(entry), now) > STOP_YEARS);
   const shown = section.without('chart.left.ended', all.filter((each) => !each.isDenial), isOver, ({ title, said }) => [title, ...said].join(', '));
   const wordsOf = ({ name, record, contents, dosage, state, facts, said, hospital, resource }) => [name || record, contents, dosage, state, facts, said, hospital, isReported(resource)];

@@ -4,12 +4,13 @@ import { namesAllergy } from './allergies.js';
 import { dated, isBefore, yearsOld } from './dates.js';
 import { denialLines, isDenial } from './denials.js';
 import {
-  aboutOther, alike, codes, codings, day, dayAndHospital, dayWords, hasCode, isRefuted, line, named, notesOf, qualifiersOf, rawName, relating, Section, specificCodes,
-  string, TAG, unique,
+  aboutOther, alike, codedAs, codes, codings, day, dayAndHospital, dayWords, endAmong, hasCode, isRefuted, line, named, narrativeOf, notesOf, qualifiersOf,
+  rawName, relating, Section, specificCodes, string, TAG, unique,
 } from './entries.js';
 
 // These two come first, because they change what is done in the next minute.
-export const NO_RESUSCITATION = /^(304253006|Z66)/;
+export const forbidsResuscitation = (concept) => codes(concept).some((code) => /^(304253006|Z66)/.test(code))
+  || /\b(DNA?R|DNACPR|do not (attempt )?resuscitat|keine reanimation)/i.test(named(concept));
 export const PREGNANCY = /^(77386006|72892002|47200007|LA15173-0|Z3[34A]|O09)/;
 export const PREGNANCY_YEARS = 0.85;
 
@@ -25,7 +26,7 @@ const abated = ({ resource }) => day(resource.abatementDateTime ?? resource.abat
 
 /** How a condition has ended; undefined if it goes on. Without a clinical status, a past abatement ends it. */
 export function endOf({ resource, now }) {
-  if (codes(resource.clinicalStatus).length) return ['remission', 'resolved', 'inactive'].find((code) => hasCode(resource.clinicalStatus, code));
+  if (codes(resource.clinicalStatus).length) return endAmong(resource, 'remission', 'resolved', 'inactive');
   if (dated(abated({ resource }), now).isFuture) return undefined;
   return Object.keys(resource).some((key) => key.startsWith('abatement') && resource[key]) ? 'resolved' : undefined;
 }
@@ -33,7 +34,8 @@ export function endOf({ resource, now }) {
 const isOver = (entry) => ['resolved', 'inactive'].includes(endOf(entry));
 const isSuspected = ({ resource }) => hasCode(resource.verificationStatus, 'unconfirmed', 'provisional', 'differential');
 const remarksOf = (entry) => unique([
-  endOf(entry) && words('chart.remission'), isSuspected(entry) && words('chart.suspected'), named(entry.resource.severity),
+  named(entry.resource.code) ? codedAs(entry.resource.code) : narrativeOf(entry.resource),
+  endOf(entry) && words(`chart.${endOf(entry)}`), isSuspected(entry) && words('chart.suspected'), named(entry.resource.severity),
   ...qualifiersOf(entry.resource.code), ...[entry.resource.bodySite].flat().map(named), ...notesOf(entry.resource),
 ]);
 
@@ -42,7 +44,9 @@ export function problems(entries, now) {
   const all = section.valid(entries).map((entry) => ({ ...entry, title: named(entry.resource.code) || words('chart.unnamedProblem') }));
   const related = relating(all, ({ resource }) => [...specificCodes(resource.code), named(resource.code).toLowerCase()]);
   const titleOf = ({ title }) => title;
-  const current = section.without('chart.left.over', section.without('chart.left.refuted', all, isRefuted, titleOf), isOver, titleOf);
+  // An anaphylaxis ends, and its allergy stays.
+  const isPast = (entry) => isOver(entry) && !namesAllergy(entry.resource.code);
+  const current = section.without('chart.left.over', section.without('chart.left.refuted', all, isRefuted, titleOf), isPast, titleOf);
   const saysNone = ({ resource }) => isDenial(resource.code);
   section.lines.push(...denialLines(current.filter(saysNone)));
   const wordsOf = (entry) => [named(entry.resource.code).toLowerCase() || entry.record, remarksOf(entry)];
@@ -54,7 +58,7 @@ export function problems(entries, now) {
 function conflictWords(entry, other) {
   const end = abated(other) || other.when;
   if (isRefuted(other)) return aboutOther(entry, other, words('chart.refutedAt', dayAndHospital(other)));
-  if (!isOver(other) || (other.hospital === entry.hospital && isBefore(dated(end, entry.now), entry))) return '';
+  if (isOver(entry) || !isOver(other) || (other.hospital === entry.hospital && isBefore(dated(end, entry.now), entry))) return '';
   return aboutOther(entry, other, words('chart.markedAt', { status: words(`chart.${endOf(other)}`), ...dayAndHospital(other, end) }));
 }
 
@@ -62,7 +66,8 @@ function problemLine(same, related, now) {
   const [newest] = same;
   const [since, recorded] = [started, ({ resource }) => day(resource.recordedDate)].map((dayOf) => same.map(dayOf).filter(Boolean).sort()[0]);
   const contradiction = same.find((entry) => !endOf(entry) && abated(entry) && abated(entry) <= day(now));
-  const [isPregnancy, isOrder] = [PREGNANCY, NO_RESUSCITATION].map((pattern) => same.some(({ resource }) => codes(resource.code).some((code) => pattern.test(code))));
+  const isPregnancy = same.some(({ resource }) => codes(resource.code).some((code) => PREGNANCY.test(code)));
+  const isOrder = same.some(({ resource }) => forbidsResuscitation(resource.code));
   const isStale = isPregnancy && same.every((entry) => yearsOld(entry, now) > PREGNANCY_YEARS);
   const doubts = unique([
     ...related.map((other) => conflictWords(newest, other)), isStale && words('chart.neverClosed'),
@@ -73,7 +78,7 @@ function problemLine(same, related, now) {
     title: newest.title,
     // The day of an entry is not the day on which an illness began.
     value: since || recorded ? words(since ? 'chart.since' : 'chart.recorded', { day: dayWords(since || recorded) }) : words('chart.undated'),
-    stressed: [words('chart.suspected'), ...qualifiersOf(newest.resource.code), ...doubts],
+    stressed: [words('chart.suspected'), words('chart.resolved'), words('chart.inactive'), ...qualifiersOf(newest.resource.code), ...doubts],
     isWarning: isOrder || (isPregnancy && !isStale) || namesAllergy(newest.resource.code),
     isAllergy: namesAllergy(newest.resource.code),
     mark: isOrder ? 'danger' : doubts.length ? 'check' : '',

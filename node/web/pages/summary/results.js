@@ -9,7 +9,7 @@ import { PREGNANCY, PREGNANCY_YEARS } from './problems.js';
 import { seriesOf } from './series.js';
 import { specimenOf, testName } from './specimens.js';
 import { momentWords } from './timing.js';
-import { judge, measured, saysCritical } from './values.js';
+import { judge, measured, NAMES_CRITICAL, saysCritical } from './values.js';
 
 const [SYSTOLIC, DIASTOLIC] = ['8480-6', '8462-4'];
 // These never grow old: blood group and red cell antibodies.
@@ -21,9 +21,10 @@ const SAYS_NOT_FOUND = /^(no|not|none|neg\w*|kein\w*|nicht|ohne|steril\w*|normal
 const RANKS = { critical: 0, undated: 1, other: 2, history: 3, usual: 4 };
 const MARK_ORDER = ['danger', 'abnormal', 'check', ''];
 
+const isCulture = ({ code }) => CULTURE.test(JSON.stringify(code ?? ''));
 /** A germ in a culture, or a positive test, that the hospital has not flagged. */
 const isUnjudgedFinding = ({ isJudged, hasValue, value, resource }) => hasValue && !isJudged
-  && (SAYS_FOUND.test(value.text) || (CULTURE.test(JSON.stringify(resource.code ?? '')) && !SAYS_NOT_FOUND.test(value.text)));
+  && (SAYS_FOUND.test(value.text) || (isCulture(resource) && !SAYS_NOT_FOUND.test(value.text)));
 
 /** The values in an observation. Those with the same `test` can replace each other; one without a code of its own has none. */
 function itemsOf(entry, find) {
@@ -44,6 +45,7 @@ function itemsOf(entry, find) {
       ...entry, ...own, title, value, codes: known, hasValue: Boolean(measured(source)), pressure: pressures.length === 1 ? pressures[0] : '',
       pairTitle: [parent || words('chart.pressure'), ...place].join(', '), owner: isPart ? resource : `${entry.hospital} ${entry.when || entry.record} ${place}`,
       test: canReplace ? JSON.stringify([title.toLowerCase(), identityOf(source.code, entry), isPart && specificCodes(resource.code), named(resource.method)]) : '',
+      isOwnSeries: isLasting({ codes: known, title }) || (value.number === undefined && isCulture(resource)),
       wholeFlag: whole.flag, isCritical: own.isCritical || Boolean(whole.isCritical),
       isHistory: list(resource.category).flatMap(codes).some((kind) => ['survey', 'social-history'].includes(kind)),
     };
@@ -76,7 +78,8 @@ function withPressures(items) {
 const amountOf = ({ value }) => `${value.text} ${value.unit}`.trim();
 const isLasting = ({ codes: known, title }) => known.some((code) => LASTING.includes(code)) || LASTING_NAME.test(title);
 // A number replaces only a number of its unit, so "haemolysed" replaces none. Another blood group means a mistake, or a transplant.
-const seriesKey = (item) => [item.value.unit, item.value.number === undefined, isLasting(item) && item.value.text].join('|');
+// The next culture does not undo a germ.
+const seriesKey = (item) => [item.value.unit, item.value.number === undefined, item.isOwnSeries && item.value.text].join('|');
 const statusNote = ({ status }) => status && status !== 'final' && statusWords(string(status));
 const remarksOf = (item) => unique((item.parts ?? [item]).flatMap(({ resource }) => [statusNote(resource), ...notesOf(resource)]));
 
@@ -129,8 +132,11 @@ function resultLine(same, ofTest) {
   });
 }
 
+// Some laboratories say so only in a note: "Critical value, called to the ward".
+const mayBeCritical = (item) => item.isCritical || notesOf(item.resource).some((note) => NAMES_CRITICAL.test(note));
+
 function linesOfTest(ofTest) {
-  const shown = [...grouped(ofTest, seriesKey).values()].flatMap((series) => series.filter((item) => item.isCritical || !isBefore(item, series[0])));
+  const shown = [...grouped(ofTest, seriesKey).values()].flatMap((series) => series.filter((item) => mayBeCritical(item) || !isBefore(item, series[0])));
   const wordsOf = (item) => [amountOf(item), item.flag, item.wholeFlag, item.isCritical, item.isJudged, item.range, item.when, item.hospital, remarksOf(item)];
   return alike(shown, wordsOf).map((same) => resultLine(same, ofTest));
 }

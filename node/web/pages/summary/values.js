@@ -6,7 +6,7 @@ import { codes, hasCode, isNumber, list, named, numeric, string, unique } from '
 const FLAGS = ['HH', 'LL', 'AA', 'HU', 'LU', 'H', 'L', 'A', 'POS', 'DET', 'R'];
 const CRITICAL = ['HH', 'LL', 'AA'];
 export const saysCritical = (text) => /^(critical|panic|kritisch)/i.test(text);
-const NAMES_CRITICAL = /(?<!\b(not|non|nicht)[ -])\b(critical|panic|kritisch)/i;
+export const NAMES_CRITICAL = /(?<!\b(not|non|nicht)[ -])\b(critical|crit\b|panic|kritisch)/i;
 // What the text beside a range's numbers may call it.
 const [NAMES_USUAL, NAMES_LIMIT] = [/normal|referen|usual|therap|target|norm\b/i, /critical|panic|toxi|alert|alarm|kritisch|abnormal/i];
 const HARMLESS = ['N', 'NEG', 'ND', 'NR', 'S'];
@@ -87,7 +87,7 @@ export function judge(source, value) {
   const limits = compared.length === 1 ? compared[0].limits : { low: undefined, high: undefined };
   const stated = list(source.interpretation);
   // The laboratory's own word comes first. A value outside of its range is flagged even where it says "normal".
-  const code = FLAGS.find((flag) => stated.flatMap(codes).includes(flag)) ?? outside;
+  const code = FLAGS.find((flag) => stated.flatMap(codes).some((each) => each.toUpperCase() === flag)) ?? outside;
   const addsCritical = (each) => !CRITICAL.includes(code) && NAMES_CRITICAL.test(named(each));
   const others = stated.filter((each) => addsCritical(each) || (!hasCode(each, ...HARMLESS, ...FLAGS) && !/^normal$/i.test(named(each)))).map(named);
   const flag = unique([code && words(`chart.flag.${code}`), ...others]).join(', ');

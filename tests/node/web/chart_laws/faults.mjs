@@ -8,12 +8,12 @@ import { pathToFileURL } from 'node:url';
 /** For each law: a file in `pages`, a piece of it, what replaces that piece, and the first seed that finds it. To save time, the test searches from there. */
 export const FAULTS = {
   'an allergy is in sight with its own name and reaction': ['summary/allergies.js', '[entry.title, entry.signs, entry.isHigh, remarksOf(entry)]', 'list(entry.resource.code.coding).at(-1)?.code ?? entry.title', 36],
-  'a current problem is in sight with its own name': ['summary/problems.js', 'isOver, titleOf)', '(each) => isOver(each) || isFinding(each.resource.code), titleOf)', 30],
+  'a current problem is in sight with its own name': ['summary/problems.js', 'isPast, titleOf)', '(each) => isPast(each) || isFinding(each.resource.code), titleOf)', 30],
   'a medicine that is taken is current, with its own name and dose': ['summary/medicines.js', "resource.intent === 'plan' && isReported(resource)", 'false', 5],
   'a planned or forbidden medicine is in sight as such': ['summary/medicines.js', 'resource.doNotPerform === true', 'false', 34],
   'a stop that may be recent is in sight with its reason': ['summary/medicines.js', 'yearsOld(stoppedBy(entry), now)', 'yearsOld(entry, now)', 3],
   'a medicine names its stop at another hospital, with the reason': ['summary/medicines.js', 'hospital !== entry.hospital || isOwnStop', 'isBefore(entry, other)', 34],
-  'a critical result is in sight and marked': ['summary/results.js', 'item.isCritical || !isBefore', '!isBefore', 8],
+  'a critical result is in sight and marked': ['summary/results.js', 'mayBeCritical(item) || !isBefore', '!isBefore', 8],
   'a result is folded only if it is normal, or a newer one of its test replaces it': ['summary/results.js', "isQuiet && isJudged ? 'usual'", "isQuiet ? 'usual'", 9],
   'a result is compared only with its own test, and only if both have a date': ['summary/dates.js', 'isFuture ? NaN : first', 'first', 25],
   'a dose or value names its own hospital, and no other': ['summary/results.js', 'hospitals: [item.hospital], ', '', 37],
@@ -21,7 +21,7 @@ export const FAULTS = {
   'recent results come before old mild ones': ['summary/results.js', '(day(a.when) === day(b.when) ? 0 : newestFirst(a, b)) || ', '', 33],
   'what was entered in error is not shown': ['summary/entries.js', ".includes('entered-in-error')", ".includes('error')", 5],
   'no allergy is denied beside a gap or an allergy': ['chart/contents.js', 'reasons.length > 0 || unread > 0', 'unread > 0', 0],
-  'a denial names its hospital and day': ['summary/denials.js', 'dayWords(same[0].when)', "''", 24],
+  'a denial names its hospital and day': ['summary/denials.js', 'dayWords(first.when)', "''", 24],
   'the banner names the hospital whose allergies are missing': ['chart/banner.js', 'gapsOf(contents, allergies)', 'omitted', 0],
   'a record hides no other, unless it replaces that one': ['summary/medicines.js', '[name || record, contents, dosage, state, facts, said, hospital, isReported(resource)]', 'hospital', 20],
   'the order of arrival does not matter': ['summary/entries.js', ' || textOf(a).localeCompare(textOf(b))', '', 40],
