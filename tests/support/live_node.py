@@ -4,6 +4,7 @@ All validators' keys are at hand, so a submitted call commits at once in a block
 """
 
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -68,7 +69,6 @@ from node.supply_chain.epcis.capture import Capture
 from node.supply_chain.parts import SupplyChain
 from node.vault.data_keys import DataKeys
 from node.vault.folder import BlobFolder, Folder
-from node.vault.store import Store
 from node.vault.tombstones import TombstoneFile
 from node.vault.vault import Vault
 from node.views.access import treats
@@ -115,8 +115,8 @@ class LiveChain(World):
         """They get each new block. A test runs those that it needs, or calls their ``step``."""
         self.is_holding = False
         self.held: list[Transaction] = []
-        self.logs: list[OwnLog] = []
-        self.stores: list[Store] = []
+        self.closing = ExitStack()
+        """Closes the members' files with the chain."""
         self.named = NamedPeople(self.kept)
 
     def wall_ms(self) -> int:
@@ -212,8 +212,7 @@ class LiveChain(World):
         return outcome
 
     def close(self) -> None:
-        for each in (*self.logs, *self.stores):
-            each.close()
+        self.closing.close()
         self.kept.close()
 
 
@@ -232,7 +231,7 @@ class MemberNode:
             name, chain.genesis.chain_id, member.service_key, member.encryption_key, service(name).seed, (secret,)
         )
         self.store = store_in(folder)
-        chain.stores.append(self.store)
+        chain.closing.callback(self.store.close)
         self.vault = Vault(BlobFolder(Folder(folder / "vault")), self.store)
         self.data_keys = DataKeys(self.store, member.encryption_key, self.custodian.encryption_secrets)
         kept, clock = chain.kept, chain.wall_ms
@@ -241,7 +240,7 @@ class MemberNode:
         self.checked = trio.Event()
         self.checked.set()
         self.own_log = OwnLog(folder / "own_log", self.custodian, self.store)
-        chain.logs.append(self.own_log)
+        chain.closing.callback(self.own_log.close)
         self.sealer = Sealer(self.context, self.own_log)
         self.staff = Staff(context, Folder(folder / "staff"))
         self._make_clearance()
@@ -340,13 +339,16 @@ class MemberNode:
         """The member's trade, begun by whoever asks for it first."""
         house = SupplyChain(self.context, self.folder / "trade")
         self._chain.followers += house.followers
+        self._chain.closing.callback(house.close)
         return house
 
     @cached_property
     def capture(self) -> Capture:
-        """The member's capture of EPCIS events; whoever starts it closes it."""
+        """The member's capture of EPCIS events."""
         chain = self._chain
-        return Capture(self.folder / "trade" / "events.db", self.trade, chain.kept, chain.wall_ms)
+        capture = Capture(self.folder / "trade" / "events.db", self.trade, chain.kept, chain.wall_ms)
+        chain.closing.callback(capture.close)
+        return capture
 
     def with_key_of(self, old: "MemberNode") -> "MemberNode":
         """Return this node after a restart with another member's encryption key, as an adoption stores it."""
