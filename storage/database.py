@@ -28,7 +28,7 @@ import re
 import shutil
 import threading
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Self
@@ -234,7 +234,7 @@ class Reader:
         try:
             with reads:
                 entries = self._source.iterator(reverse=reverse, **bound, **options)
-            with entries:
+            try:
                 while True:
                     with reads:
                         entry = next(entries, None)
@@ -243,6 +243,10 @@ class Reader:
                     if entry[0] < begin if reverse else end is not None and entry[0] >= end:
                         return
                     yield entry
+            finally:
+                # A database that is closing ends its iterators itself.
+                with suppress(DatabaseError), reads:
+                    entries.close()
             # No entry follows. So read the block at this end of the database, with an iterator that always reports.
             with reads, self._source.raw_iterator(**options) as edge:
                 if reverse:

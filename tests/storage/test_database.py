@@ -62,6 +62,18 @@ def test_a_thread_that_reads_while_the_database_is_closed_gets_an_error(
             assert str(reading.exception()) == "the database is closed"
 
 
+def test_a_scan_can_be_given_up_after_the_database_is_closed(database: Database) -> None:
+    put(database, {STATE + b"1": b"one", STATE + b"2": b"two"})
+    given_up, continued = database.scan(STATE), database.scan(STATE)
+    assert next(given_up) == next(continued)
+
+    database.close()
+    given_up.close()
+
+    with pytest.raises(DatabaseError, match="closed"):
+        next(continued)
+
+
 def test_what_was_written_is_read_after_opening_again(database: Database, folder: Path) -> None:
     put(database, {HEADER + b"1": b"one"})
     database.close()
