@@ -15,6 +15,7 @@ import sys
 import time
 from collections import Counter
 from contextlib import ExitStack, closing, suppress
+from http.client import HTTPException
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
@@ -40,7 +41,7 @@ def succeeds(action):
     """Repeat something until it returns a true value, although north is away meanwhile."""
 
     def attempt():
-        with suppress(OSError, CareTraceError):
+        with suppress(OSError, HTTPException, CareTraceError):
             return action()
         return False
 
@@ -119,7 +120,8 @@ class Laboratory(Thread):
 
     def await_more(self, count: int) -> None:
         wanted = len(self.acknowledged) + count
-        until(lambda: len(self.acknowledged) >= wanted)
+        until(lambda: len(self.acknowledged) >= wanted or not self.is_alive())
+        assert self.is_alive(), "the laboratory has failed"
 
     def stop(self) -> None:
         self._done.set()
