@@ -1,7 +1,7 @@
 """Notices that a file of a home is missing, or that a new file or an old copy has taken its place.
 
 A node creates most files on first use, so a lost one would look like one that was never needed. The inventory lists
-each file with a mark that a copy from a backup has too, and a new file has not. The mark of some databases ends with
+each file with a mark that a copy from a backup has too, and a new file has not. The mark of some files has
 a number that only grows. All calls block on the disk.
 """
 
@@ -31,9 +31,11 @@ MISSING, ACCEPTED = "missing-files.txt", "lost-files.txt"
 MISSING_RECORDS, LOST_RECORDS = "missing-records.txt", "lost-records.txt"
 """The same for records."""
 _LIST = "inventory.json"
-_SET_BACK = "was replaced by an old copy"
+_SET_BACK = "was replaced by an old copy, or was cut"
 _OLD = "old:"
 """Begins the listed mark of a file that was set back. Otherwise it would look good once it has grown again."""
+_LENGTH = "@"
+"""Comes before the length of a file of lines. They are counted again only when that changes."""
 
 
 class FileKind(NamedTuple):
@@ -41,14 +43,14 @@ class FileKind(NamedTuple):
 
     Attributes:
         content: what they hold, in words.
-        form: a ``fixed`` file never changes, and a ``plain`` one may.
+        form: a ``fixed`` file never changes, a ``plain`` one may, and one of ``lines`` never loses a line.
         returns: whether the node makes such a file again without a backup. Then only damage needs the operator.
         growth: a query for a number that never falls, by which an old copy of a database is noticed.
     """
 
     pattern: str
     content: str
-    form: Literal["database", "fixed", "plain"] = "database"
+    form: Literal["database", "fixed", "plain", "lines"] = "database"
     returns: bool = False
     growth: str = ""
 
@@ -70,7 +72,8 @@ KINDS = (
     FileKind("keys/source.pem", "the key for the EHR", "plain"),
     FileKind("logins/" + "[0-9a-f]" * 64, "the keys of a member of staff", "fixed"),
     FileKind("staff/*", "a member's list of staff", "plain"),
-    FileKind("logins/*.jsonl", "a month of proofs of logins", "plain"),
+    FileKind("logins/*.jsonl", "a month of proofs of logins", "lines"),
+    FileKind("logins/searches-*.sealed", "a day's searches for patients", "lines"),
 )
 """The files that are neither the ledger nor the store nor the vault. Those three have checks of their own."""
 
@@ -201,7 +204,8 @@ class Inventory:
                     state += (Path(f"{path}-wal").stat().st_mtime_ns,)
             known = self._marks_by_state.get(name)
             if known is None or known[0] != state:
-                known = self._marks_by_state[name] = state, _read_mark(path, kind) if found.st_size else ""
+                mark = _read_mark(path, kind, found.st_size, self._listed.get(name, "")) if found.st_size else ""
+                known = self._marks_by_state[name] = state, mark
         except FileNotFoundError:
             return ""
         except (OSError, sqlite3.Error):
@@ -220,13 +224,19 @@ def _difference(listed: str, mark: str | None) -> str:
     """Say what has happened to a file; empty if nothing has, or if it cannot be read now."""
     if not mark:
         return "" if mark is None else "is missing or empty"
-    (before, _, most), (identity, _, number) = listed.removeprefix(_OLD).partition("+"), mark.partition("+")
+    before, _, most = listed.removeprefix(_OLD).partition(_LENGTH)[0].partition("+")
+    identity, _, number = mark.partition(_LENGTH)[0].partition("+")
     if identity != before:
         return "was replaced by a new file, or is damaged"
     return _SET_BACK if listed.startswith(_OLD) or (most.isdecimal() and int(number or 0) < int(most)) else ""
 
 
-def _read_mark(path: Path, kind: FileKind) -> str:
+def _read_mark(path: Path, kind: FileKind, size_bytes: int, listed: str) -> str:
+    if kind.form == "lines":
+        if listed.endswith(length := f"{_LENGTH}{size_bytes}"):
+            return listed.removeprefix(_OLD)
+        with path.open("rb") as file:
+            return f"-+{sum(not line.isspace() for line in file)}{length}"
     if kind.form == "database":
         return f"{identity_of(path):08x}" + (f"+{number_in(path, kind.growth)}" if kind.growth else "")
     return sha256(path.read_bytes()).hexdigest()[:8] if kind.form == "fixed" else "-"

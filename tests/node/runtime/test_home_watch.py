@@ -17,6 +17,7 @@ from node.access_log.lines import Line
 from node.config import Config, Home
 from node.mail.mailer import Mailbox, MailStore, Note, Progress, Subscriber
 from node.people.key_boxes import KeyBoxStore
+from node.people.patient_names import SearchNote, SearchNotes
 from node.runtime import home_watch
 from node.runtime.home_watch import HomeWatch
 from node.runtime.ledger import OpenLedger, open_ledger
@@ -40,13 +41,14 @@ PLAIN = [
     "keys/retired-0123.key",
     "keys/source.pem",
     f"logins/{'ab' * 32}",
-    "logins/journal-2026-01.jsonl",
     "staff/east",
 ]
+LINES = ["logins/journal-2026-01.jsonl", "logins/searches-1970-01-01.sealed"]
 DATABASES = [
     *("trade/book.db", "trade/events.db", "trade/serials.db", "own_log/people.db", MONTH),
     *("mail.db", "key_boxes.db", "tombstones.db"),
 ]
+HALVED = (".db", ".keys", ".jsonl", ".sealed")
 OTHERS = {
     "config.toml genesis.json keys/node.key data/* network.invite network.recovery": "a start needs or checks them",
     "card.json keys/appointed.json keys/members.json keys/node.next.key network.addresses": "the members have them",
@@ -84,6 +86,9 @@ def use(folder: Path, number: int) -> None:
         line = Line(time_ms=wall_ms(), who="ben", name="", act="read", what="", purpose="", outcome="", source="kis")
         parts.own_log.add([("kis|1", line)], wall_ms())
         parts.own_log.confirm(parts.own_log.prepare(number, wall_ms()).number, b"receipt")
+        SearchNotes(home.logins_folder, parts.custodian).add(SearchNote(time_ms=0, who="ben", member="north"))
+    with (folder / LINES[0]).open("a") as journal:
+        journal.write("a proof\n")
     for name in PLAIN:
         (folder / name).parent.mkdir(exist_ok=True)
         (folder / name).write_text("content")
@@ -133,7 +138,7 @@ async def complaints(folder: Path) -> str:
 
 
 def cut(path: Path) -> None:
-    path.write_bytes(path.read_bytes()[: path.stat().st_size // 2] if path.suffix in (".db", ".keys") else b"")
+    path.write_bytes(path.read_bytes()[: path.stat().st_size // 2] if path.suffix in HALVED else b"")
 
 
 def change(path: Path) -> None:
@@ -159,11 +164,11 @@ NOTHING_LOST = {
     (STORE, "changed"),
 }
 NOT_WATCHED = {
-    # Keys have only one version. An old list of staff and an old journal are not noticed.
+    # Keys have only one version. An old list of staff is not noticed.
     *((name, "set back") for name in PLAIN),
-    *((name, "changed") for name in PLAIN if kind_of_file(name).form == "plain"),  # Their readers check them.
+    *((name, "changed") for name in PLAIN + LINES if kind_of_file(name).form != "fixed"),  # Their readers check them.
 }
-CASES = [(name, damage) for name in (*DATABASES, *PLAIN, STORE, ROW_KEYS) for damage in DAMAGES]
+CASES = [(name, damage) for name in (*DATABASES, *PLAIN, *LINES, STORE, ROW_KEYS) for damage in DAMAGES]
 
 
 @pytest.mark.parametrize(("name", "damage"), [case for case in CASES if case not in NOT_WATCHED])
@@ -191,7 +196,7 @@ def test_no_kind_of_file_stays_outside_the_sweep(home: Path) -> None:
     in_source = {name for path in ROOT.glob("node/**/*.py") for name in re.findall(r'"(\w+\.db)"', path.read_text())}
     swept, others = {name for name, _ in CASES}, " ".join(OTHERS).split()
 
-    assert {kind_of_file(name) for name in (*DATABASES, *PLAIN)} == set(KINDS)
+    assert {kind_of_file(name) for name in (*DATABASES, *PLAIN, *LINES)} == set(KINDS)
     assert [name for name in names - swept if not any(fnmatchcase(name, each) for each in others)] == []
     assert in_source - {Path(name).name for name in swept} - {*others} == set()
 
@@ -227,6 +232,14 @@ async def test_an_old_copy_stays_named_when_it_has_grown_again_until_its_loss_is
     shutil.copyfile(home / MISSING, home / ACCEPTED)
 
     assert ("trade/book.db was replaced by an old copy" in grown, await complaints(home)) == (True, "")
+
+
+async def test_notes_that_shrink_when_a_patient_is_forgotten_are_no_loss(home: Path) -> None:
+    with parts_of(home) as parts:
+        notes = SearchNotes(Home(home).logins_folder, parts.custodian)
+        notes.rewrite(home / LINES[1], lambda _: SearchNote(time_ms=0, who="", member=""))
+
+    assert await complaints(home) == ""
 
 
 async def test_a_month_that_has_expired_is_not_missed(home: Path) -> None:
