@@ -111,10 +111,10 @@ class HomeWatch:
             self._damaged_files = self._inventory.damaged(self._damaged_files)
         files = self._update_inventory() | self._damaged_files
         losses = [*files.values(), *self._incomplete, *self._in_store(), *self._full_disks()]
+        accepted = self._inventory.accepted()
         if not self._parts.trade_problem and not any(name.startswith("trade/") for name in self._damaged_files):
             with suppress(sqlite3.Error):  # The daily check names the file.
-                losses += self._goods.find(self._parts.context.state)
-        accepted = self._inventory.accepted()
+                losses += self._goods.recover(self._parts.context.state, accepted)
         losses = [each for each in losses if each.line not in accepted]
         self._inventory.publish(losses)
         return losses

@@ -131,7 +131,7 @@ class Shipping:
         """
         listed, root = await self._read(gtin, lot, serials)
         series = series_id(gtin, root)
-        key = await trio.to_thread.run_sync(self._book.new_key)
+        key = await trio.to_thread.run_sync(self._book.key_for, series)
 
         async def note(tx_id: bytes) -> None:
             await trio.to_thread.run_sync(self._book.note_holding, derived_id(tx_id), [series])

@@ -4,6 +4,7 @@
 of shipments. ``Stock`` uses these keys to find packs and containers on the ledger.
 """
 
+import hmac
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from operator import methodcaller
@@ -254,11 +255,24 @@ class StockStore:
 
     def new_key(self) -> bytes:
         """Make and store a key that will hold goods. Return its public half."""
-        seed = random(SEED_BYTES)
+        return self._keep(random(SEED_BYTES))
+
+    def key_for(self, series: bytes) -> bytes:
+        """Store the key that will hold a new series. It is derived, so that a restored home can make it again."""
+        return self._keep(self._seeds_for(series)[0])
+
+    def regain_key(self, series: bytes, holder: bytes | None) -> bool:
+        """Store the key ``holder`` again if ``key_for`` has made it. Return whether it has."""
+        return any(self._keep(seed) for seed in self._seeds_for(series) if public_key_of(seed) == holder)
+
+    def _seeds_for(self, series: bytes) -> list[bytes]:
+        subject = b"caretrace key of a series" + self._custodian.chain_id + series
+        return [hmac.digest(secret, subject, "sha256") for secret in self._custodian.encryption_secrets]
+
+    def _keep(self, seed: bytes) -> bytes:
         public = public_key_of(seed)
-        self._write(
-            "INSERT INTO keys VALUES (?, ?)", [(public, seal_at_rest(self._custodian.encryption_key, seed, public))]
-        )
+        sealed = seal_at_rest(self._custodian.encryption_key, seed, public)
+        self._write("REPLACE INTO keys VALUES (?, ?)", [(public, sealed)])
         return public
 
     def is_own(self, public: bytes | None) -> bool:
@@ -283,10 +297,6 @@ class StockStore:
             except SealError:
                 damaged.append(public)
         return damaged
-
-    def has_holding(self, holding: bytes) -> bool:
-        """Tell whether this member has ever noted a holding."""
-        return bool(self._rows("SELECT 1 FROM holdings WHERE holding = ?", holding))
 
     def known_series(self) -> list[bytes]:
         """Return the series of which this member has, has decommissioned or has implanted packs."""
