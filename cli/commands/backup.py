@@ -25,10 +25,10 @@ from cli.progress import Progress
 from cli.session import home_of
 from cli.times import AGO
 from node.backup import mirror
-from node.backup.archive import create_key, load_key, parse_recipient
 from node.backup.backups import CreatedBackup, open_records
 from node.backup.backups import create as create_set
 from node.backup.backups import verify as verify_sets
+from node.backup.sealing import create_key, load_key, parse_recipient
 from node.backup.sets import BackupError, Backups, write_note
 from node.config import BucketSettings, Config, ConfigError, Home, load_config
 from node.vault.errors import VaultError
@@ -99,6 +99,8 @@ def create(
     It leaves out the ledger, because a node can fetch that from the other members. If the command is interrupted, run
     it again. If the home has a missing or damaged file, the command names it, backs up the rest, and
     ends with exit code 6.
+
+    With --thin, only the first backup of a day copies and checks a large log completely. The others copy its changes.
 
     Old backups contain the keys of records that were erased since: delete them within weeks.
     """

@@ -26,19 +26,8 @@ from caretrace.keys.encryption import BlobError, CommitmentMismatchError, decryp
 from caretrace.keys.keyfile import create_key_file, load_key_file, public_key
 from caretrace.keys.private_file import private_writer, write_private
 from caretrace.protocol.ids import IdKind
-from node.backup.archive import (
-    OpenKeys,
-    PathOf,
-    Progress,
-    SharedMonths,
-    damaged_months,
-    place_in,
-    remove_unneeded_months,
-    seal,
-    unpack,
-    unpack_all,
-    write_archive,
-)
+from node.backup.archive import OpenKeys, PathOf, Progress, place_in, unpack, unpack_all, write_archive
+from node.backup.sealing import seal
 from node.backup.sets import (
     OLD_KEY_FILE,
     BackupError,
@@ -50,6 +39,8 @@ from node.backup.sets import (
     name_in_archive,
     name_in_home,
 )
+from node.backup.shared_files import SharedFiles, damaged_parts, remove_unneeded_parts
+from node.backup.snapshots import SCRATCH
 from node.backup.store_copy import copy_store, damaged_store_files, remove_unneeded_store_files, restore_store
 from node.config import BucketSettings, Config, Home, parse_config
 from node.vault.data_keys import DataKey, DataKeys
@@ -111,7 +102,7 @@ def create(
     """Create a set for the time ``now``, and remove sets that are older than ``oldest``.
 
     With ``makes_room``, the oldest sets are removed one by one while the disk is full, but never the newest.
-    With ``thins``, those that ``thinned_out`` names are removed too.
+    With ``thins``, those that ``thinned_out`` names are removed too, and of large logs only the changes are copied.
 
     Raises:
         BackupError: the folder has backups of another home, or is in use; or a database of the home cannot be copied.
@@ -132,7 +123,7 @@ def create(
         made = None
         while made is None:
             try:
-                made = _write_set(home, config, chain_id, backups, recipients, now, progress)
+                made = _write_set(home, config, chain_id, backups, recipients, now, progress, is_frequent=thins)
             except (VaultFullError, OSError) as error:
                 backups.sealed_file(name).unlink(missing_ok=True)
                 if isinstance(error, OSError) and error.errno not in _DISK_FULL:
@@ -151,13 +142,15 @@ def _write_set(
     recipients: Sequence[x25519.Recipient],
     now: datetime,
     progress: Progress,
+    *,
+    is_frequent: bool,
 ) -> CreatedBackup:
     name, place = now.strftime(TIME_FORMAT), StorePlace.of(home, config)
-    months = SharedMonths(backups, recipients, now.timestamp())
+    logs = SharedFiles(backups, name, recipients, now.timestamp(), home.key_file.read_bytes() if is_frequent else None)
     # Files, then rows, then ciphertext: a file may become a row, and a key has its ciphertext already.
     lost = Inventory(home, config).lost(f"{now:%Y-%m}")
     lacks = {name_in_archive(each): "it is missing, or was replaced by another file" for each in lost}
-    write = partial(write_archive, home=home, config=config, months=months, lacks=lacks)
+    write = partial(write_archive, home=home, config=config, shared=logs, lacks=lacks)
     digest, size_bytes = _seal_home(backups.sealed_file(name), recipients, write)
     stored = None if is_unused(place) else copy_store(place, backups, recipients)
     blobs, copied, damaged = _copy_vault(home, config, backups, progress, stored.copy if stored else None)
@@ -179,7 +172,7 @@ def _write_set(
         damaged[TOMBSTONES] = f"it is damaged: {why}"
     else:
         TombstoneFile(backups.folder).add_all(TombstoneFile(home.path))
-    months.save(name)
+    logs.save()
     backups.save_lacks(name, lacks)
     backups.save(name, content)
     slot = max((each.last for each in stored.copy.segments), default=0) if stored else 0
@@ -320,7 +313,7 @@ def _expire(backups: Backups, oldest: str, newest: str, surplus: Container[str] 
             unneeded -= outline.blob_names()
     for blob in unneeded:
         folder.remove(blob)
-    remove_unneeded_months(backups)
+    remove_unneeded_parts(backups)
     remove_unneeded_store_files(backups, outlines)
     return expired
 
@@ -356,7 +349,7 @@ def verify(backups: Backups, progress: Progress) -> Findings:
     Raises:
         BackupError: a description is damaged itself.
     """
-    bad = damaged_months(backups) | damaged_store_files(backups)
+    bad = damaged_parts(backups) | damaged_store_files(backups)
     sizes: dict[str, int] = {}
     rows = 0
     names = backups.names()
@@ -488,10 +481,10 @@ def restore(
 
 def restore_file(
     backups: Backups, newest: str, identities: Sequence[x25519.Identity], home: Home, config: Config, name: str
-) -> tuple[str, Path | None]:
+) -> tuple[str, Path | None, dict[str, str]]:
     """Put one file back into the home of a stopped node, from the last set up to ``newest`` that has it.
 
-    Return that set, and where the file that was in its place is now.
+    Return that set, where the file that was in its place is now, and the part from which on it lacks changes.
 
     Raises:
         BackupError: no set has such a file, or the backups are of another member.
@@ -504,11 +497,12 @@ def restore_file(
         raise BackupError("backup.not_found", f"no backup has a file {name}: type a name that caretrace health shows")
     _check_mounted(home, config)
     make_folder(path.parent)
-    with TemporaryDirectory(prefix=".backup-", dir=path.parent) as scratch:
-        unpacked = Path(scratch, path.name)
-        unpack(backups, chosen, identities, lambda _: lambda _: unpacked, only=entry)
+    with TemporaryDirectory(prefix=SCRATCH, dir=path.parent) as scratch:
+        unpacked, missing = Path(scratch, path.name), dict[str, str]()
+        unpack(backups, chosen, identities, lambda _: lambda _: unpacked, missing=missing, only=entry)
         if not unpacked.exists():
-            raise BackupError("backup.not_found", f"the backup {chosen} has no file {name}: choose another with --set")
+            why = "".join(missing.values()) or f"the backup {chosen} has no file {name}"
+            raise BackupError("backup.not_found", f"{why}: choose another backup with --set")
         with unpacked.open("rb") as file:
             os.fsync(file.fileno())
         aside = home.path / "replaced" / f"{path.name}.{token_hex(4)}" if path.exists() else None
@@ -520,7 +514,7 @@ def restore_file(
             Path(f"{path}{ending}").unlink(missing_ok=True)
         rename_durably(unpacked, path)
     Inventory(home, config).forget(name)
-    return chosen, aside
+    return chosen, aside, missing
 
 
 def _check_empty(home: Home, config: Config, name: str) -> None:
@@ -534,10 +528,15 @@ def _check_empty(home: Home, config: Config, name: str) -> None:
         return
     vault = [config.vault] if isinstance(config.vault, str) else []
     for place in (home.path, *map(home.resolve, (config.data, config.data_keys, config.trade, config.store, *vault))):
-        if place.exists() and (not place.is_dir() or any(place.iterdir())):
+        if place.exists() and not _is_empty(place):
             raise BackupError("home.exists", f"{place} exists and is not empty")
     home.path.mkdir(mode=0o700, parents=True, exist_ok=True)
     write_private(marker, name.encode(), replace=True)
+
+
+def _is_empty(path: Path) -> bool:
+    """Tell whether a folder has no file. New disks may be mounted in it, each with its ``lost+found``."""
+    return path.is_dir() and all(each.name == "lost+found" or _is_empty(each) for each in path.iterdir())
 
 
 def _fill_vault(vault: Vault, source: Vault, content: BackupSet, progress: Progress) -> dict[str, str]:

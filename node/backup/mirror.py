@@ -24,7 +24,8 @@ if TYPE_CHECKING:
 _NOTE = "uploaded.json"
 _FOLDERS = ("", "sets/", "log/", "datakeys/", "vault/", "vault/rows/")
 _FILE = re.compile(
-    r"\A(?:sets/[0-9]{8}T[0-9]{6}Z\.[a-z]+|log/own_log\.[0-9a-z.-]+|(?:datakeys|vault/rows)/[0-9a-f]{64}"
+    r"\A(?:sets/[0-9]{8}T[0-9]{6}Z\.[a-z]+|log/[a-z0-9_.-]+\.[0-9a-f]{32}\.(?:age|json)"
+    r"|(?:datakeys|vault/rows)/[0-9a-f]{64}"
     rf"|vault/[0-9a-f]{{32}}|{re.escape(TOMBSTONES)})\Z"
 )
 """Matches the files of backups. Other objects are neither removed nor fetched: their names may be any path."""

@@ -9,7 +9,7 @@
 | ``sets/<time>.json`` | marks this set as complete, and lists its blobs, segments and pieces |
 | ``sets/<time>.months`` | lists the files of ``log/`` that this set needs, if there are any |
 | ``sets/<time>.lacks`` | lists the files of the home that were damaged or missing at that time, if there are any |
-| ``log/`` | the unchanged months of the access log, sealed, each with its checksum; sets share them |
+| ``log/`` | the parts of the access log and of other growing files, sealed, each with its checksum; sets share them |
 """
 
 import fcntl
@@ -158,7 +158,7 @@ class Backups:
 
     @property
     def months_folder(self) -> Path:
-        """Where the months of the access log are."""
+        """Where the parts of shared files are, such as the months of the access log."""
         return self.folder / "log"
 
     def months_file(self, name: str) -> Path:

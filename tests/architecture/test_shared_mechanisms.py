@@ -35,7 +35,7 @@ BELOW_THE_FEATURES = ("node/member/followers.py", "node/member/peer_service.py",
         pytest.param(
             r"sqlite3\.connect\(",
             # Backups copy and check files of any kind.
-            {"node/backup/archive.py"},
+            {"node/backup/snapshots.py"},
             id="a file without a version: use a FileSchema",
         ),
     ],

@@ -18,9 +18,9 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase
 from cli.passphrases import Passphrases
 from cli.progress import Progress
 from cli.session import home_of
-from node.backup.archive import load_key
 from node.backup.backups import TIME_FORMAT, RestoredHome, restore_file
 from node.backup.backups import restore as restore_set
+from node.backup.sealing import load_key
 from node.backup.sets import Backups, restored_file
 from node.config import Home, load_config
 
@@ -141,9 +141,9 @@ def _restore_file(backups: Backups, newest: str, identities: Sequence[Identity],
     if running_pid(home):
         raise usage_error(f"a node runs in {home.path}", f"caretrace stop {home_option(home.path)}")
     with as_owner(home.path):
-        chosen, aside = restore_file(backups, newest, identities, home, config, name)
+        chosen, aside, missing = restore_file(backups, newest, identities, home, config, name)
     fields = {"backup": chosen, "member": config.name, "home": str(home.path), "file": name}
     words = f"{name} lacks what came after that backup. Start the node, and type: caretrace health"
     if aside:
         words += f"\nThe file that was there is now {aside}. It may have personal data: remove it soon."
-    return answer_with_damage(fields, {}, words)
+    return answer_with_damage(fields, missing, words)

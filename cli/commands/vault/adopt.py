@@ -15,8 +15,8 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase
 from cli.passphrases import Passphrases
 from cli.progress import Progress
 from cli.session import home_of
-from node.backup.archive import load_key
 from node.backup.backups import adopt as adopt_set
+from node.backup.sealing import load_key
 from node.backup.sets import Backups
 from node.config import Config, Home, load_config
 from node.vault.folder import BlobFolder, Folder

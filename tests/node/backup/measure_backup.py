@@ -20,6 +20,8 @@ from pathlib import Path
 from statistics import median
 from time import sleep
 
+from pyrage import x25519
+
 from node.backup.backups import TIME_FORMAT
 from node.backup.sets import Backups
 from node.config import Home
@@ -35,7 +37,8 @@ from tests.support.operated_nodes import founded
 from tests.support.stored import store_in
 
 NEW, LARGE_EVERY, REPLACED, TURNS = 100, 100, 3, 7
-RECIPIENT = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
+IDENTITY = x25519.Identity.generate()
+RECIPIENT = str(IDENTITY.to_public())
 
 
 def rows_of(number: int, vault: Vault) -> dict[str, bytes]:

@@ -14,8 +14,9 @@ from pyrage import x25519
 from caretrace.keys.keyfile import KeyFileError, load_key_file
 from node.access_log.lines import Line
 from node.access_log.seals import OwnLog
-from node.backup.archive import seal, unpack
+from node.backup.archive import unpack
 from node.backup.backups import restore
+from node.backup.sealing import seal
 from node.backup.sets import BackupError, move_restored_log
 from node.config import Home
 from node.fhir.people import Demographics

@@ -74,7 +74,7 @@ def test_a_missing_book_is_named_by_every_backup_until_it_is_put_back(north: Hos
     named = [list(north.back_up(day).damaged) for day in (1, 99)]
     FileSchema("").open(book).close()  # As the next start does.
     named.append(list(north.back_up(100).damaged))
-    chosen, aside = restore_file(
+    chosen, aside, _ = restore_file(
         north.backups, north.backups.newest(), [north.identity], north.home, config, "trade/book.db"
     )
 
@@ -169,3 +169,12 @@ def test_a_backup_searches_the_whole_index_only_if_a_new_slot_is_not_explained(
     north.back_up(1)
 
     assert explained == [True, False]
+
+
+def test_a_home_is_restored_onto_new_disks_that_are_mounted_in_it(north: Hospital, tmp_path: Path) -> None:
+    for disk in ("new", "new/vault", "new/datakeys"):
+        (tmp_path / disk / "lost+found").mkdir(parents=True)
+
+    restored = north.restore(north.back_up().name, Home(tmp_path / "new"))
+
+    assert (restored.blobs, restored.missing) == (2, {})

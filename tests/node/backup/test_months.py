@@ -12,7 +12,7 @@ from pyrage import x25519
 from caretrace.keys.keyfile import load_key_file
 from node.access_log.lines import Line
 from node.access_log.seals import OwnLog
-from node.backup import archive
+from node.backup import archive, snapshots
 from node.backup.sets import BackupError
 from node.config import Home
 from node.member.custodian import Custodian
@@ -83,8 +83,8 @@ def test_unchanged_months_are_not_read_again_and_outlive_their_first_backup(
     north: Hospital, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first, months = north.back_up(), sealed_months(north)
-    copied, real = list[str](), archive._add_database
-    monkeypatch.setattr(archive, "_add_database", lambda *given: (copied.append(given[1].name), real(*given)))
+    copied, real = list[str](), snapshots.damage_of
+    monkeypatch.setattr(snapshots, "damage_of", lambda copy: copied.append(copy.name) or real(copy))
     with log_of(north.home) as log:
         # A running node opens old months to read them.
         assert len(log.page("pia").waiting) == 3
