@@ -18,7 +18,7 @@ from cli.summary import Summary, counted, when
 SENTENCES = {
     "access.ask": "{patient} has your request, and can answer it for 14 days.",
     "access.emergency": "An emergency is open for {patient}. The patient and the hospitals are informed.",
-    "access.review": "The emergency is reviewed.",
+    "access.review": "The emergency is found {verdict}.",
     "access.vouch": "{practitioner} may open one emergency for {patient} within 15 minutes.",
     "consent.answer": "The request is granted.",
     "consent.change_care_team": "{patient}'s care team is saved.",
@@ -91,6 +91,8 @@ NEGATIVES = {
     "product.receive": ("accept", "The shipment is refused, and goes back."),
 }
 """The sentence of a call in which this field is false or nil."""
+_NOT_NEEDED = {"guardian", "others", "answer"}
+"""Fields that the sentence says in other words, or that only programs use."""
 _PEOPLE = ("patient", "delegate", "practitioner")
 
 
@@ -114,7 +116,7 @@ def summary_of_call(session: Session, receipt: Receipt, things: Json) -> Summary
         f"tx {short(receipt.transaction)}",
         f"block {receipt.height:,}, signed by {len(receipt.validators)} of {counted(hospitals, 'hospital')}",
     ]
-    rest = {name: value for name, value in things.items() if name not in ids.keys() | said and value != []}
+    rest = {name: value for name, value in things.items() if name not in {*ids, *said, *_NOT_NEEDED} and value != []}
     return Summary(sentence, details, facts(session.wallet.named(rest).items()))
 
 

@@ -22,7 +22,7 @@ import click
 
 from caretrace.client.errors import CareTraceError, Exit, lower_errors
 from caretrace.client.feedback import Feedback
-from cli.layout import VERBOSE, is_brief, is_terminal, printable
+from cli.layout import VERBOSE, fitted, is_brief, is_terminal, printable, terminal_width
 from cli.progress import Progress
 from cli.summary import Mark, Summary
 
@@ -119,6 +119,14 @@ class Answer:
         """Return the answer with a summary of its present text. The function is only called in a terminal."""
         return replace(self, summary=(self.text, summary))
 
+    def said(self, sentence: str, *details: str, body: str = "", mark: Mark | None = Mark.GOOD) -> Self:
+        """Return the answer with a summary that costs no request."""
+        return self.summarised(lambda: Summary(sentence, details, body, mark))
+
+    def followed_by(self, text: str) -> Self:
+        """Return the answer with more text, which its summary does not replace."""
+        return replace(self, text=self.text + text)
+
 
 def text_of(answer: Answer) -> str:
     """Return an answer's text for standard output: in a terminal, with its summary."""
@@ -133,7 +141,7 @@ def text_of(answer: Answer) -> str:
     if answer.exit_code is not Exit.OK and summary.mark is Mark.GOOD:
         summary = replace(summary, mark=Mark.WARNING)
     text = summary.text() if is_brief() else "\n\n".join(filter(None, (summary.headline(), full)))
-    return answer.text.replace(full, text, 1)
+    return fitted(answer.text.replace(full, text, 1), terminal_width())
 
 
 def safe_text(text: str) -> str:
@@ -155,7 +163,9 @@ def show(answer: Answer, schema: str, *, as_json: bool) -> None:
     if answer.text:
         click.echo(safe_text(text_of(answer)))
     if answer.note:
-        click.echo(printable(answer.note), err=True)
+        click.echo(
+            fitted(printable(answer.note), terminal_width() if sys.stderr and sys.stderr.isatty() else 0), err=True
+        )
 
 
 # --- Commands and groups ----------------------------------------------------------------------------------------------

@@ -19,6 +19,7 @@ _FOR_A_FILE = ContextVar("for_a_file", default=False)
 _GAP = "  "
 _WHOLE_ID = re.compile(r"(?<![\w/.-])[a-z]-[a-z2-7]{52}(?![\w/-]|\.\w)")
 _UTC_TIME = re.compile(r"(?<![\w/.-])\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z(?![\w/-]|\.\w)")
+_BEFORE_COMMAND = re.compile(r"(?:^| )(?=caretrace [a-z])")
 _ID_SHOWN = 12
 _WRAPPED_MIN = 16
 """A column is never wrapped narrower than this."""
@@ -47,6 +48,21 @@ def printable(text: str) -> str:
 
 def _replaced(line: str) -> str:
     return "".join(character if character.isprintable() else "?" for character in line)
+
+
+def fitted(text: str, room: int) -> str:
+    """Wrap the sentences that are wider than ``room``, unless that is 0. Columns stay as they are."""
+    return "\n".join(part for line in text.split("\n") for part in _fitted_line(line, room))
+
+
+def _fitted_line(line: str, room: int) -> list[str]:
+    if not room or len(click.unstyle(line)) <= room or _GAP in line.strip():
+        return [line]
+    # A command stays in one line, so that it can be copied.
+    words, *command = _BEFORE_COMMAND.split(line, maxsplit=1)
+    indent = _GAP * line.startswith(_GAP)
+    lines = wrap(words, room, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
+    return [*lines, *(_GAP + each for each in command)]
 
 
 def is_terminal() -> bool:
@@ -86,7 +102,9 @@ def _with_local_times(name: str, text: str, form: str) -> str:
         except ValueError:
             return found[0]  # It only looks like a time.
 
-    return text if isinstance(text, Verdict) or name.lower() == "expiry" else _UTC_TIME.sub(local, text)
+    if name.lower() == "expiry":
+        return text.removesuffix("T23:59:59Z")
+    return text if isinstance(text, Verdict) else _UTC_TIME.sub(local, text)
 
 
 def facts(pairs: Iterable[tuple[str, object]]) -> str:
@@ -95,8 +113,11 @@ def facts(pairs: Iterable[tuple[str, object]]) -> str:
     if is_brief():
         rows = [(name, _with_local_times(name, text, "%Y-%m-%d %H:%M:%S %Z")) for name, text in rows]
     width = max((len(name) for name, _ in rows), default=0)
+    room = max(terminal_width() - width - len(_GAP), 0) if is_brief() else 0
     return "\n".join(
-        _line([name, Verdict(text) if name in _VERDICT_NAMES else text], [width, 0]) for name, text in rows
+        _line([title, Verdict(part) if name in _VERDICT_NAMES else part], [width, 0])
+        for name, text in rows
+        for title, part in zip_longest([name], _fitted_line(text, room), fillvalue="")
     )
 
 

@@ -35,6 +35,7 @@ from cli.layout import table
 from cli.options import allow_fewer
 from cli.options import engine as engine_option
 from cli.options import protocol as protocol_option
+from cli.summary import Mark
 from node.config import Home, multiaddr
 from testnet.cluster import (
     GATEWAYS,
@@ -405,6 +406,14 @@ def _answer(cluster: Cluster, *, is_tour_first: bool = False) -> Answer:
         ],
         "no nodes",
     )
+    ready = sum(bool(n["ready"]) for n in nodes)
+    rows = [(n["name"], n["running"], n["ready"], n["height"], n["web"]) for n in nodes]
+    shown = Answer({}, text).said(
+        f"{ready} of {len(nodes)} nodes are ready.",
+        f"their homes are in {cluster.folder}",
+        body=table(("NODE", "RUNNING", "READY", "HEIGHT", "PAGES"), rows, ""),
+        mark=Mark.GOOD if ready == len(nodes) else Mark.WARNING,
+    )
     for node in nodes:
         if "fhir" in node:
             text += f"\n{node['name']}'s staff log in at {node['staff_pages']}"
@@ -416,8 +425,9 @@ def _answer(cluster: Cluster, *, is_tour_first: bool = False) -> Answer:
         )
     fields = {"dir": str(cluster.folder), "network": cluster.network, "nodes": nodes, "relay": relay}
     if tour := tour_address(cluster):
-        return Answer(fields | {"tour": tour}, f"Open {tour}\n\n{text}" if is_tour_first else f"{text}\ntour: {tour}")
-    return Answer(fields, text)
+        fields["tour"] = tour
+        text = f"Open {tour}\n\n{text}" if is_tour_first else f"{text}\ntour: {tour}"
+    return replace(shown, fields=fields, text=text)
 
 
 def _relay(cluster: Cluster) -> dict[str, Any] | None:

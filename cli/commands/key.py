@@ -23,6 +23,7 @@ from cli.layout import facts, table
 from cli.lookup import person_of, show_acting, still_acting
 from cli.options import FILE, keeping, new_passphrase, signing
 from cli.passphrases import Passphrases
+from cli.summary import counted
 
 # --- caretrace key ----------------------------------------------------------------------------------------------------
 
@@ -69,7 +70,9 @@ def officer(path: Path, passphrases: Passphrases, no_passphrase: bool) -> Answer
     found = organisation_key(path)
     fields = {"file": str(path), "public_key": found.did.hex(), "created": is_new}
     note = "" if found.file.is_sealed else "This is a TEST KEY: its file protects nothing."
-    return Answer(fields, facts(fields.items()), note)
+    return Answer(fields, facts(fields.items()), note).said(
+        f"{path} has {'a new' if is_new else 'an'} officer's key. Its public part is:", found.did.hex()
+    )
 
 
 @key.command("list", example="caretrace key list")
@@ -87,9 +90,10 @@ def list_keys(wallet: Wallet) -> Answer:
             rows.append({"name": name, "kind": "unusable", "did": None, "protection": None, "why": str(entry)})
     columns = [[row["name"], row["kind"], row["did"], row.get("why") or row["protection"]] for row in rows]
     empty = f"no keys in {wallet.folder}"
+    brief = table(["NAME", "KIND", "SEALED BY"], [[name, kind, seal] for name, kind, _, seal in columns], "")
     return Answer(
         {"wallet": str(wallet.folder), "keys": rows}, table(["NAME", "KIND", "DID", "SEALED BY"], columns, empty)
-    )
+    ).said(f"{wallet.folder} has {counted(len(rows), 'key')}.", body=brief, mark=None)
 
 
 @key.command("show", example="caretrace key show pia")
@@ -113,7 +117,8 @@ def export(wallet: Wallet, who: str, out: Path | None) -> Answer:
     place = out or Path(f"{found.name}.key")
     copy_key_file(found.file, place)
     warning = "" if found.file.is_sealed else "\nThis is a test key: anybody who can read the file can use it."
-    return Answer({"name": found.name, "file": str(place)}, facts([("file", place)]) + warning)
+    done = Answer({"name": found.name, "file": str(place)}, facts([("file", place)]))
+    return done.said(f"Copied the key {found.name} to {place}.").followed_by(warning)
 
 
 @key.command(
@@ -155,7 +160,9 @@ def _key_answer(key: Key) -> Answer:
         "file": str(key.file.path),
     }
     note = "" if key.file.is_sealed else "\nThis is a TEST KEY: its file protects nothing."
-    return Answer(fields, facts(fields.items()) + note)
+    shown = Answer(fields, facts(fields.items()))
+    sentence = f"The wallet has the {key.file.kind} key {key.name}{', under a passphrase' * key.file.is_sealed}."
+    return shown.said(sentence, _did(key) or key.signing_key.hex(), str(key.file.path)).followed_by(note)
 
 
 # --- Replacing keys ---------------------------------------------------------------------------------------------------
@@ -197,8 +204,9 @@ def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> Answ
         "retired": str(_retired_file(key)),
         **told,
     }
-    text = facts(fields.items()) + show_acting(session, acting)
-    return Answer(fields | {"still_acting": acting}, text)
+    done = Answer(fields | {"still_acting": acting}, facts(fields.items()))
+    said = done.said(f"{key.name} has new keys, and the same DID.", f"the old ones: {_retired_file(key)}")
+    return said.followed_by(show_acting(session, acting))
 
 
 def _fresh_keys(key: Key, passphrase: bytes | None) -> KeyFile:
@@ -268,4 +276,5 @@ def give_key(session: Session, key: Key, did: bytes, finish: Callable[[], Json])
         os.replace(create_key_file(named, key.file.kind, secrets, passphrase, inception=did).path, key.file.path)
     fields = {"name": key.name, "did": encode_did(did), "signing_key": key.signing_key.hex(), **told}
     acting = still_acting(session, key, did)
-    return Answer(fields | {"still_acting": acting}, facts(fields.items()) + show_acting(session, acting))
+    done = Answer(fields | {"still_acting": acting}, facts(fields.items()))
+    return done.said(f"{key.name} is now the patient's key.", encode_did(did)).followed_by(show_acting(session, acting))

@@ -10,7 +10,7 @@ import msgspec
 from msgspec import UNSET
 
 from caretrace.answers.events import BlockEvents
-from caretrace.answers.ledger import LedgerDamage, LedgerReport
+from caretrace.answers.ledger import LedgerDamage, LedgerReport, PruningReport
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.events import blocks_until_stop
 from caretrace.client.http import Json, as_answer, report_of
@@ -25,7 +25,7 @@ from cli.command import Answer, Noun, read_input, show
 from cli.layout import facts, printable, short, table
 from cli.options import FILE, INPUT, INPUT_FOLDER, reading
 from cli.progress import Progress
-from cli.summary import Mark, Summary, when
+from cli.summary import Mark, Summary, counted, listed, when
 
 
 @click.group(cls=Noun)
@@ -48,7 +48,12 @@ def status(session: Session) -> Answer:
         "history_root": head.history_root,
         "time": head.time,
     }
-    return Answer(fields, facts(fields.items()))
+    return Answer(fields, facts(fields.items())).said(
+        f"The ledger of {node.network} is at block {head.height:,}.",
+        when(head.time),
+        body=facts([("chain_id", node.chain_id), ("block_hash", head.hash)]),
+        mark=None,
+    )
 
 
 @ledger.command("block", example="caretrace ledger block 7 --node north\ncaretrace ledger block head")
@@ -62,7 +67,16 @@ def block(session: Session, height: str) -> Answer:
         found, fields = ask(session, BLOCK, OneBlock(height))
     pairs = {name: value for name, value in fields.items() if name != "transactions"}
     rows = [[each.transaction, each.status] for each in found.transactions or ()]
-    return Answer(fields, f"{facts(pairs.items())}\n\n{table(['TRANSACTION', 'STATUS'], rows, 'no transactions')}")
+    calls = table(["TRANSACTION", "STATUS"], rows, "no transactions")
+    details = [
+        when(found.time),
+        f"proposed by {found.proposer}",
+        f"signed by {listed(found.signers)}" if found.signers else "",
+    ]
+    sentence = f"Block {found.height:,} has {counted(found.tx_count, 'transaction')}."
+    return Answer(fields, f"{facts(pairs.items())}\n\n{calls}").said(
+        sentence, *details, body=calls if rows else "", mark=None
+    )
 
 
 @ledger.command("tx", example="caretrace ledger tx 5f3a9c --node north")
@@ -112,7 +126,11 @@ def verify(session: Session, data: Path | None, genesis: Path | None) -> Answer:
         raise usage_error("--data and --genesis require each other")
     report = verify_folder(data, genesis) if data and genesis else _verify_node(session)
     fields = msgspec.to_builtins(report)
-    return Answer(fields, facts(fields.items()), exit_code=Exit.OK if report.ok else Exit.UNVERIFIED)
+    shown = Answer(fields, facts(fields.items()), exit_code=Exit.OK if report.ok else Exit.UNVERIFIED)
+    if bad := report.first_bad:
+        where = "" if bad.height is None else f" at block {bad.height:,}"
+        return shown.said(f"The ledger is damaged{where}.", f"{bad.area}: {bad.why}", mark=Mark.BAD)
+    return shown.said(f"The ledger is intact from block {report.from_:,} to {report.to:,}.")
 
 
 @ledger.command("prune", example="caretrace ledger prune --node north")
@@ -125,7 +143,11 @@ def prune(session: Session) -> Answer:
     """
     with _hint("history.too_few_copies", "when more members are connected; some members must keep all blocks"):
         report = report_of(session.node, "/v1/ledger/prune", "removed", "blocks")
-    return Answer(report, facts(report.items()))
+    done = as_answer(report, PruningReport)
+    sentence = f"Removed {counted(done.blocks, 'block')}. This node's history begins at block {done.from_:,}."
+    return Answer(report, facts(report.items())).said(
+        sentence, f"kept by {listed(done.kept_by)}" if done.kept_by else ""
+    )
 
 
 @ledger.command("export", example="caretrace ledger export --epochs --out epochs.bin --node north")
@@ -147,7 +169,10 @@ def export(session: Session, epochs: bool, out: Path) -> Answer:
         "epoch": newest.epoch,
         "validators": [validator.name for validator in newest.validators],
     }
-    return Answer(fields, facts(fields.items()))
+    return Answer(fields, facts(fields.items())).said(
+        f"Wrote the validators of each epoch to {out}.",
+        f"epoch {newest.epoch}: {listed([each.name for each in newest.validators])}",
+    )
 
 
 @contextmanager

@@ -93,7 +93,10 @@ def _shown(found: MailAddresses) -> Answer:
         (now and now.by_earlier_key, "an earlier key chose this address; if it is not yours, change it"),
         (pending, "when the code arrives, run: caretrace mail confirm CODE"),
     )
-    return Answer(msgspec.to_builtins(found), facts(rows), "; ".join(text for applies, text in notes if applies))
+    sentence = f"Messages go to {now.address if now else 'nobody'}."
+    return Answer(msgspec.to_builtins(found), facts(rows), "; ".join(text for applies, text in notes if applies)).said(
+        sentence, body=facts(rows[1:]), mark=None
+    )
 
 
 @mail.command("test", example="caretrace mail test it@north.example --home /var/lib/caretrace")

@@ -84,7 +84,7 @@ def get(session: Session, transaction: str, out: Path | None) -> Answer:
     place = out or Path(f"{found[:16]}.receipt")
     write_private(place, fetched.data, replace=True)
     fields = {**_proven(fetched.proven), "file": str(place), "bytes": len(fetched.data)}
-    return Answer(fields, facts(fields.items()))
+    return _verified(fields)
 
 
 @receipt.command("line", example="caretrace receipt line pia 5f3a9c --out look.proof --node north")
@@ -116,7 +116,7 @@ def line_proof(session: Session, who: str, line: str, out: Path | None) -> Answe
     place = out or Path(f"{whole}.proof")
     write_private(place, data, replace=True)
     fields |= {"file": str(place), "bytes": len(data)}
-    return Answer(fields, facts(fields.items()))
+    return _verified(fields)
 
 
 @receipt.command(
@@ -143,7 +143,7 @@ def state(session: Session, what: str, names: tuple[str, ...], out: Path | None)
     notes = [said_long_ago(proven.header.time_ms, session.genesis)]
     if what in ("participant", "research-rule") and proven.header.version >= SEALED_SINCE:
         notes.append("This entry is only about public research rules. The patient may take part by a sealed one.")
-    return Answer(fields, facts(fields.items()), "\n".join(filter(None, notes)))
+    return _verified(fields, "\n".join(filter(None, notes)))
 
 
 def _place_for(data: bytes, stem: str) -> Path:
@@ -203,12 +203,12 @@ def verify(session: Session, path: Path, genesis: Path | None, epochs: Path | No
         data = read_input(path, max(CERTIFICATE_BYTES_MAX, PRODUCT_PROOF_BYTES_MAX))
         if is_erasure_certificate(data):
             # Imported late: it loads all commands for records.
-            from cli.commands.record.record import certified_fields, show_certificate, with_reader_names
+            from cli.commands.record.record import answer_erasure, certified_fields, with_reader_names
 
             proven = certified_fields(verify_erasure(data, founded, known))
             if session.locator.node_option:
                 proven = with_reader_names(session, proven)
-            return Answer(proven, show_certificate(session.wallet, proven))
+            return answer_erasure(session.wallet, proven)
         if is_state_receipt(data):
             fields = _proven_state(verify_state_receipt(data, founded, known))
         elif is_line_proof(data):
@@ -224,7 +224,7 @@ def verify(session: Session, path: Path, genesis: Path | None, epochs: Path | No
         raise CareTraceError(
             error.code, str(error), exit_code=Exit.UNVERIFIED, hint=hint, facts={"valid": False}
         ) from None
-    return Answer(fields, facts(fields.items()))
+    return _verified(fields)
 
 
 def _genesis_of(session: Session) -> bytes:
@@ -233,6 +233,14 @@ def _genesis_of(session: Session) -> bytes:
     if pin is None:
         raise usage_error(f"{session.wallet.folder} has not used a network yet", "--genesis FILE")
     return pin.genesis.encode()
+
+
+def _verified(fields: dict[str, Any], note: str = "") -> Answer:
+    """Answer with what a valid receipt proves. People need neither its raw bytes nor its size."""
+    left_out = ("valid", "file", "bytes", "value", "quorum", "epoch")
+    sentence = f"Wrote a valid receipt to {fields['file']}." if "file" in fields else "The receipt is valid."
+    body = facts((name, value) for name, value in fields.items() if name not in left_out)
+    return Answer(fields, facts(fields.items()), note).said(f"{sentence} It proves:", body=body)
 
 
 def _proven(proven: Proven) -> dict[str, Any]:

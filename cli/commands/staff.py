@@ -91,4 +91,7 @@ def _staff_answer(session: Session, fields: Json) -> Answer:
     rows = [[name, session.wallet.shown(did)] for did, name in found.names.items()]
     about = facts([("member", found.member), ("hospital", found.hospital), ("contact", found.contact)])
     people = table(["NAME", "PRACTITIONER"], rows, "there are no names yet: caretrace staff name WHO NAME")
-    return Answer(fields, f"{about}\n\n{people}")
+    sentence = f"Patients see {found.member} as {found.hospital or found.member}."
+    return Answer(fields, f"{about}\n\n{people}").said(
+        sentence, found.contact and f"they can ask: {found.contact}", body=people, mark=None
+    )

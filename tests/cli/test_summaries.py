@@ -158,7 +158,7 @@ def test_a_table_for_a_file_keeps_what_a_terminal_shortens() -> None:
     assert re.findall(r"r-[\w.]+|[\d-]+ [\d:]+|NOTE", brief, re.IGNORECASE) == [
         *(record[:12], "2026-07-01 12:00", f"{record}.json")
     ]
-    assert layout.facts([("expiry", "2028-06-30T23:59:59Z")]) == "expiry  2028-06-30T23:59:59Z"
+    assert layout.facts([("expiry", "2028-06-30T23:59:59Z")]) == "expiry  2028-06-30"
     assert when("9999-12-31T23:59:59Z") == "31 Dec 9999, 23:59 UTC"
 
 
@@ -171,3 +171,33 @@ def test_a_list_with_many_columns_stays_a_table_and_loses_no_value() -> None:
     assert re.findall(r"COLUMN-\d|DETAILS", head) == ["COLUMN-0", "COLUMN-1", "DETAILS"]
     assert re.findall(r"number-(\d)", "".join(lines)) == list("012345678")
     assert max(map(len, lines)) <= 80
+
+
+def test_long_advice_is_wrapped_and_its_command_can_still_be_copied() -> None:
+    command = f"caretrace patient recover confirm did:key:{'z' * 48} --as NAME"
+    advice = f"now a second person, who works at another hospital than the first, must confirm this key: {command}"
+
+    *sentence, last = layout.fitted(advice, 80).splitlines()
+
+    assert last.strip() == command
+    assert max(map(len, sentence)) <= 80
+    assert words(" ".join([*sentence, last])) == layout.fitted(advice, 0) == advice
+
+
+@pytest.mark.parametrize(
+    ("line", "sentence"),
+    [
+        ("patient show pia", "pia: patient at north."),
+        ("practitioner show ben", "ben: physician at south."),
+        ("members show south", "south validates."),
+        ("ledger block 1", "Block 1 has "),
+        ("ledger verify", "✓ The ledger is intact from block 0 to "),
+        ("consent research show --patient pia", "The research rule of pia: none."),
+    ],
+)
+def test_one_thing_is_shown_in_a_sentence_without_keys_or_hashes(shared: Operated, line: str, sentence: str) -> None:
+    screen = on_screen(shared, f"{line} --node north")
+
+    assert screen.startswith(sentence)
+    assert not re.search("[0-9a-f]{64}", screen)
+    assert sentence not in shared.run(*line.split(), "--node", "north").stdout

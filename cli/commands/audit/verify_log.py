@@ -9,6 +9,7 @@ from caretrace.client.session import Session
 from cli.command import Answer, Verb
 from cli.layout import facts, table
 from cli.options import reading
+from cli.summary import Mark, counted
 
 
 @click.command("verify-log", cls=Verb, example="caretrace audit verify-log --node north")
@@ -32,4 +33,8 @@ def verify_log(session: Session) -> Answer:
     rows = [[each.seal, each.why] for each in changed]
     empty = "No change was found." if found.seals else "Nothing was checked: seals need protocol version 3."
     text = f"{facts(shown.items())}\n\n{table(['SEAL', 'WHAT DIFFERS'], rows, empty)}"
-    return Answer(report, text, exit_code=Exit.UNVERIFIED if changed else Exit.OK)
+    sentence = f"The log differs from {counted(len(changed), 'seal')}." if changed else empty
+    mark = Mark.BAD if changed else Mark.GOOD if found.seals and not lost else Mark.WARNING
+    return Answer(report, text, exit_code=Exit.UNVERIFIED if changed else Exit.OK).said(
+        sentence, body=text if changed else facts(shown.items()), mark=mark
+    )

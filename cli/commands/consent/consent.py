@@ -808,7 +808,14 @@ def _tried(session: Session, patient: str, draft: Grant | Exclude) -> Answer:
     text = table(columns, [_tried_row(wallet, each) for each in readings], "there are no earlier requests")
     elsewhere = sorted({member for each in readings for member in each.may_refuse})
     text += f"\n\nof {len(readings)}: {said}" if readings else ""
-    return Answer(fields | summary, text, may_refuse(elsewhere))
+    rows = [
+        [each.time, wallet.shown(each.actor), f"{each.category} for {each.purpose}", _DECISIONS[each.decision]]
+        for each in readings
+    ]
+    sentence = f"Of {counted(len(readings), 'earlier request')}, the draft {said}."
+    return Answer(fields | summary, text, may_refuse(elsewhere)).said(
+        sentence, body=table(["TIME", "WHO", "ASKED FOR", "THE DRAFT"], rows, ""), mark=None
+    )
 
 
 def _tried_row(wallet: Wallet, each: answers.TriedRead) -> list[object]:

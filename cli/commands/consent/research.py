@@ -2,6 +2,7 @@
 
 import shlex
 import time
+from dataclasses import replace
 
 import click
 
@@ -206,18 +207,18 @@ def show_rule(session: Session, who: str) -> Answer:
     columns = ["STUDY", "VERSION", "BECAUSE THE RULE PERMITS"]
     rows: list[list[object]] = [[each.study, each.version, each.reason and each.reason.permission] for each in studies]
     text = facts(fields["rule"].items()) if rule else "no research rule"
+    terms = facts((name, value) for name, value in (fields["rule"] or {}).items() if value and name != "status")
+    sentence = f"The research rule of {session.wallet.shown(found.patient)}: {rule.status if rule else 'none'}."
+    shown = Answer(fields, text).said(sentence, body=terms, mark=None)
     if not sealed:
-        return Answer(fields, f"{text}\n\n{table(columns, rows, 'takes part in no open study')}{about}")
+        return shown.followed_by(f"\n\n{table(columns, rows, 'takes part in no open study')}{about}")
     # With a sealed rule, the trail has no lines for these times, and does not name the study of a withdrawal.
     rows = [[*row, each.time, each.pulled] for row, each in zip(rows, studies, strict=True)]
     empty = "takes part in no open study" if sealed.opened else "cannot tell the studies"
     left = [[each.study, each.time] for each in sealed.withdrawals]
     parts = [text, table([*columns, "SINCE", "LAST PULLED"], rows, empty), table(["WITHDRAWN FROM", "TIME"], left, "")]
-    return Answer(
-        fields,
-        "\n\n".join(filter(None, parts)) + about,
-        _rule_note(sealed, found.wrongly_matched or [], is_checked=bool(fields["sealed"].get("checked"))),
-    )
+    note = _rule_note(sealed, found.wrongly_matched or [], is_checked=bool(fields["sealed"].get("checked")))
+    return replace(shown, text="\n\n".join(filter(None, parts)) + about, note=note)
 
 
 def _about_study(study: Study) -> Json:

@@ -36,6 +36,7 @@ from cli.own_log import AccessHistory, answer_list, fetch_repeats, own_query
 from cli.progress import Progress
 from cli.record_files import write_record
 from cli.sealed_research import is_sealing, research_of
+from cli.summary import Mark, counted
 from cli.trail_forms import FIELDS, as_csv, as_spreadsheet
 from node.access_log.lines import LogMismatchError
 
@@ -317,7 +318,14 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     is_forged = any(error and error.code == LogMismatchError.code for error in failures.values())
     code = Exit.UNVERIFIED if is_forged else Exit.UNREACHABLE if is_later else Exit.OK
     shown = fields | {"trail_complete": "proved" if trail.is_complete else "not proved; verify_export.py says why"}
-    return Answer(fields | fields_of(gaps, []), facts(shown.items()), "\n".join(notes), exit_code=code)
+    trail_words = f"{counted(len(trail.lines), 'line')} of the trail", f"complete: {shown['trail_complete']}"
+    return Answer(fields | fields_of(gaps, []), facts(shown.items()), "\n".join(notes), exit_code=code).said(
+        f"Wrote the patient's file to {out}.",
+        f"records: {fields['records']}",
+        f"missing: {len(missing)}" if missing else "",
+        *trail_words,
+        mark=Mark.WARNING if notes else Mark.GOOD,
+    )
 
 
 def _write_repeats(file: ExportedFile) -> tuple[int | None, CareTraceError | None]:

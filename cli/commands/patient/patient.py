@@ -206,7 +206,7 @@ def choose_hospital(session: Session, who: str | None, signer: str | None, late_
         until_s = session.started_s + _LATE_RESULTS_DAYS * 86_400
         granted = write(session, key, "consent.grant", Grant(_adding(before, until_s), None, named), _granted)
         consent = granted.fields["consent"]
-        moved = Answer(moved.fields | {"consent": consent}, moved.text)
+        moved = replace(moved, fields=moved.fields | {"consent": consent})
         notes.append(f"{before} may add records for {_LATE_RESULTS_DAYS} days ({consent})")
     else:
         grant = f"--patient {name} --to {before} --action correct --purpose TREAT --until {_LATE_RESULTS_DAYS}d"

@@ -20,6 +20,7 @@ from cli.command import Answer, Verb
 from cli.import_files import Part, files_in, named_columns, read_parts, unreadable
 from cli.layout import facts, table
 from cli.options import reading
+from cli.summary import counted
 from node.access_log.formats import Delivery, read_fields
 from node.access_log.intake import EventError, FormError, HeaderError, clean
 from node.config import LogSource
@@ -173,8 +174,8 @@ def import_products(session: Session, file: Path, columns: Sequence[str], replac
         )
         raise usage_error(detail, "correct the table; --dry-run without --replace lists the refused rows")
     wish = {"products": products, "replace": replaces, "dry_run": dry_run}
-    changes = msgspec.to_builtins(session.node.post("/v1/products/catalog", wish, CatalogChanges))
-    shown = changes | {
+    changes = session.node.post("/v1/products/catalog", wish, CatalogChanges)
+    shown = msgspec.to_builtins(changes) | {
         "refused": len(refusals),
         "columns": [f"{field}={title}" for field, title in tables.columns.items()],
     }
@@ -183,7 +184,11 @@ def import_products(session: Session, file: Path, columns: Sequence[str], replac
         tables.notes.append("no column was recognised for the strength; if there is one: --column strength=TITLE")
     fields = shown | {"columns": tables.columns, "dry_run": dry_run, "refusals": [each._asdict() for each in refusals]}
     note = "\n".join(dict.fromkeys(tables.notes))
-    return Answer(fields, "\n\n".join(filter(None, parts)), note, Exit.ERROR if refusals else Exit.OK)
+    sentence = f"{'Would add' if dry_run else 'Added'} {counted(changes.added, 'product')}."
+    rest = facts((name, value) for name, value in shown.items() if value and name != "added")
+    return Answer(fields, "\n\n".join(filter(None, parts)), note, Exit.ERROR if refusals else Exit.OK).said(
+        sentence, body="\n\n".join(filter(None, (rest, *parts[1:])))
+    )
 
 
 @click.command("names", cls=Verb, example="caretrace product names --node pharmacy")

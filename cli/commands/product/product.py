@@ -7,6 +7,7 @@ that name the goods.
 import time
 from collections import Counter
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, get_args
@@ -29,7 +30,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.product import Ending, Finding, Reason
 from caretrace.protocol.product_state import ProvenPack, verify_lot_proof, verify_product_proof
 from caretrace.protocol.receipt import ReceiptError
-from cli.command import Answer, Noun
+from cli.command import Answer, Noun, text_of
 from cli.commands.product.packs import (
     GuessedPack,
     One,
@@ -43,7 +44,7 @@ from cli.commands.product.packs import (
     one_pack,
     packs,
 )
-from cli.layout import facts, table
+from cli.layout import facts, is_terminal, short, table
 from cli.options import FILE, any_case, reading, writing
 from cli.progress import Progress
 from cli.summary import Mark, Summary, counted, when
@@ -121,7 +122,10 @@ def trace(session: Session, pack: One) -> Answer:
         [each.time, each.action, each.from_, each.to, each.member, each.sscc, each.documents, each.height]
         for each in found.history
     ]
-    return Answer(fields, table([name.upper() for name in _STEPS], steps, "nothing is known"))
+    brief = table(["TIME", "WHAT HAPPENED"], [[each.time, _step_words(each)] for each in found.history], "")
+    return Answer(fields, table([name.upper() for name in _STEPS], steps, "nothing is known")).said(
+        f"Pack {found.serial} of {found.gtin} has {counted(len(steps), 'step')}.", body=brief, mark=None
+    )
 
 
 @product.command("stock", example="caretrace product stock --node pharmacy")
@@ -175,6 +179,18 @@ def show_lot(session: Session, gtin: str, lot: str) -> Answer:
     return Answer(fields, facts(fields.items())).summarised(lambda: _lot_summary(session, found, fields))
 
 
+def _step_words(step: answers.PackStep) -> str:
+    parts = {
+        "by": step.member,
+        "from": step.from_,
+        "to": step.to,
+        "with container": step.sscc,
+        "under": ", ".join(step.documents or ()),
+    }
+    words = " ".join([step.action, *(f"{word} {value}" for word, value in parts.items() if value)])
+    return f"{words}; it came back" if step.came_back else words
+
+
 def _lot_summary(session: Session, lot: answers.LotStatus, fields: Json) -> Summary:
     """Say whether a lot is recalled. Only some packs of it may be, and ``here`` lists this member's."""
     name = f"Lot {lot.lot} of {lot.gtin}"
@@ -208,8 +224,19 @@ def _lot_summary(session: Session, lot: answers.LotStatus, fields: Json) -> Summ
 def show_case(session: Session, quarantine_id: str) -> Answer:
     """Show why packs are in quarantine, by when their manufacturer has to decide, and what it decided."""
     question = operations.OneQuarantine(find_id(session, IdKind.QUARANTINE, quarantine_id))
-    _, fields = ask(session, operations.QUARANTINE, question)
-    return Answer(fields, facts(fields.items()))
+    found, fields = ask(session, operations.QUARANTINE, question)
+    sentence = f"The quarantine of {counted(found.units, 'unit')} of lot {found.lot}: {found.status}."
+    about = {
+        "reason": found.reason,
+        "gtin": found.gtin,
+        "serials": found.serials or None,
+        "maker": found.maker,
+        "at": found.member,
+    }
+    end = f"resolved by {found.resolver} on {when(found.resolved)}" if found.resolved else f"due {when(found.due)}"
+    return Answer(fields, facts(fields.items())).said(
+        sentence, short(found.quarantine), end, body=facts(about.items()), mark=None
+    )
 
 
 @product.command("cases", example="caretrace product cases --overdue --node maker")
@@ -670,7 +697,8 @@ def scan(session: Session, pack: One) -> Answer:
     if not session.waits:
         return scanned
     seen, _ = _look_up_pack(session, pack)
-    return Answer(seen.fields | scanned.fields, f"{seen.text}\n{scanned.text}", seen.note, seen.exit_code)
+    both = replace(seen, fields=seen.fields | scanned.fields)
+    return both.followed_by(f"\n\n{text_of(scanned)}" if is_terminal() else f"\n{scanned.text}")
 
 
 @product.command(

@@ -512,7 +512,9 @@ def take_back(session: Session, record_id: str, member: str, who: str | None) ->
     ]
     text = "\n".join(f"{row['record']}  taken back from {member}; your trail will show its answer" for row in rows)
     note = f"{member} can fetch a new copy while a consent for share permits it; see: caretrace consent list"
-    return Answer({"records": rows, "member": member, "status": "ok"}, text, note=note)
+    return Answer({"records": rows, "member": member, "status": "ok"}, text, note=note).said(
+        f"{member} must destroy its copy of {short(record)}. Your trail will show its answer."
+    )
 
 
 @record.command("release", example="caretrace record release r-mfrgg --as cara --node north")
@@ -631,7 +633,17 @@ def correction(session: Session, record_id: str, who: str | None) -> Answer:
         # The node may have decrypted what this key cannot, such as the words of another delegate.
         opened = _reasons(session, asked, who)
         fields |= {name: words for name, words in opened.items() if words is not None}
-    return Answer(fields, facts(session.wallet.named(fields).items()))
+    about = {
+        "asked by": session.wallet.shown(asked.requested_by),
+        "what is wrong": fields.get("reason"),
+        "corrected by": asked.correction,
+        "refused": asked.refused,
+        "because": fields.get("refusal_reason"),
+    }
+    sentence = f"The request to correct {short(asked.record)} is {asked.status}."
+    return Answer(fields, facts(session.wallet.named(fields).items())).said(
+        sentence, asked.category, f"at {asked.custodian}", when(asked.time), body=facts(about.items()), mark=None
+    )
 
 
 def _reasons(session: Session, asked: Correction, who: str) -> Json:
@@ -856,7 +868,11 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
         signature = sign(secrets["signing"], forget_preimage(session.genesis.chain_id, IdKind.RECORD.parse(version)))
         session.node.post_msgpack(f"/v1/records/{quote(version)}/forget", signature, Json)
         lines.append(f"{version}  forgotten; an import can add it again")
-    return Answer({"records": rows, "status": "ok", "forgotten": versions if forget else []}, "\n".join(lines))
+    said = [f"The erasure of {counted(len(asked), 'version')} is asked for."] if asked else []
+    said += ["The record is forgotten: an import can add it again."] * forget
+    return Answer({"records": rows, "status": "ok", "forgotten": versions if forget else []}, "\n".join(lines)).said(
+        " ".join(said), *(f"see: caretrace record erasure {short(each)}" for each in asked)
+    )
 
 
 def _require_custodian(session: Session, versions: list[str]) -> None:
@@ -897,11 +913,11 @@ def erasure(session: Session, record_id: str, out: Path | None) -> Answer:
     record = find_id(session, IdKind.RECORD, record_id)
     found, shown = ask(session, ERASURE, OneRecord(record))
     if out is None:
-        return Answer(shown, show_certificate(session.wallet, shown))
+        return answer_erasure(session.wallet, shown)
     data = _fetch_certificate(session, IdKind.RECORD.parse(record), found)
     write_private(out, data, replace=True)
     fields = shown | {"file": str(out), "bytes": len(data)}
-    return Answer(fields, show_certificate(session.wallet, fields))
+    return answer_erasure(session.wallet, fields)
 
 
 @record.command("erasures", example="caretrace record erasures --node north")
@@ -1051,8 +1067,8 @@ def _holder_words(holder: HolderAnswer, *, is_asked: bool) -> str:
     return str(holder.answer or ("no answer yet" if is_asked else "not asked"))
 
 
-def show_certificate(wallet: Wallet, shown: Json) -> str:
-    """Write an erasure for people: its result, each holder's answer, and who had read the record."""
+def answer_erasure(wallet: Wallet, shown: Json) -> Answer:
+    """Answer with an erasure, as a node shows it or as a certificate proves it."""
     lists = {"holders", "readers"}
     holders, readers = part_of(shown, "holders", list[HolderAnswer]), part_of(shown, "readers", list[RecordReader])
     answers = [
@@ -1074,11 +1090,18 @@ def show_certificate(wallet: Wallet, shown: Json) -> str:
         ]
         for each in readers
     ]
-    return "\n\n".join(
-        (
-            facts(wallet.named({name: value for name, value in shown.items() if name not in lists}).items()),
-            table(["HOLDER", "ANSWER", "DESTROYED", "KEPT BECAUSE OF", "UNTIL"], answers, "no member holds it"),
-            table(["READ BEFORE", "BY", "AT", "FOR"], read, "nobody had read it")
-            + whom_to_ask(msgspec.to_builtins(readers)),
-        )
+    about = wallet.named({name: value for name, value in shown.items() if name not in lists})
+    status = about["status"].replace("-", " ")
+    needed = ("valid", "patient", "requested", "missing", "never_answered", "file")
+    body = facts((name, about.get(name) or None) for name in needed)
+    tables = (
+        table(["HOLDER", "ANSWER", "DESTROYED", "KEPT BECAUSE OF", "UNTIL"], answers, "no member holds it"),
+        table(["READ BEFORE", "BY", "AT", "FOR"], read, "nobody had read it")
+        + whom_to_ask(msgspec.to_builtins(readers)),
     )
+    said = Answer(shown, facts(about.items())).said(
+        f"The erasure of {short(about['record'])}: {status}.",
+        body=body,
+        mark=Mark.GOOD if status == "complete" else Mark.WARNING,
+    )
+    return said.followed_by("".join(f"\n\n{each}" for each in tables))

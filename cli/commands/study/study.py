@@ -14,9 +14,9 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from caretrace.answers.study import Study, StudyResult
+from caretrace.answers.study import Participation, Study, StudyResult
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
-from caretrace.client.http import Json, from_hex, part_of
+from caretrace.client.http import Json, as_answer, from_hex, part_of
 from caretrace.client.lookup import ask, entries_of, find_did, find_id
 from caretrace.client.provisions import category
 from caretrace.client.receipts import Receipt
@@ -78,7 +78,7 @@ from cli.sealed_research import (
     ticket_in,
     view_of,
 )
-from cli.summary import Mark, Summary, when
+from cli.summary import Mark, Summary, counted, when
 from cli.times import END, MOMENT
 from cli.writing import write
 
@@ -243,7 +243,8 @@ def describe(session: Session, study_id: str, **given: str | None) -> Answer:
     fields = session.node.post(
         f"/v1/studies/{quote(find_id(session, IdKind.STUDY, study_id))}/description", texts, Json
     )
-    return Answer(fields, facts((name, fields.get(name)) for name in ("study", *given)))
+    text = facts((name, fields.get(name)) for name in ("study", *given))
+    return Answer(fields, text).said("The description is saved.", body=text)
 
 
 @study.command("approve", example="caretrace study approve s-mfrgg --protocol protocol.pdf --as board --node east")
@@ -419,11 +420,24 @@ def enrolled(session: Session, study_id: str, who: str | None) -> Answer:
     """
     if who:
         fields = _participation(session, study_id, find_did(session, who))
-        return Answer(fields, facts(fields.items()))
+        part = as_answer(fields, Participation)
+        verb = "takes" if part.takes_part else "does not take"
+        about = {
+            "since": part.time,
+            "the rule permits": part.reason and part.reason.permission,
+            "ended": part.ended,
+            "because": part.ending,
+        }
+        sentence = f"{session.wallet.shown(part.patient)} {verb} part in {short(part.study)}."
+        return Answer(fields, facts(fields.items())).said(sentence, body=facts(about.items()), mark=None)
     found, known = ask(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
     names = ("study", "version", "status", "participants", "participants_below", "participants_estimated", "enrolling")
     fields = {name: known.get(name) for name in names}
-    return Answer(fields, facts(fields.items()), _ESTIMATED if found.participants_estimated else "")
+    count = f"fewer than {found.participants_below}" if found.participants_below else found.participants or 0
+    details = found.status, f"version {found.version}", "still enrolling" if found.enrolling else ""
+    return Answer(fields, facts(fields.items()), _ESTIMATED if found.participants_estimated else "").said(
+        f"{short(found.study)} has {count} participants.", *details, mark=None
+    )
 
 
 def _participation(session: Session, study_id: str, patient: str) -> Json:
@@ -502,8 +516,10 @@ def pull(session: Session, study_id: str, who: str | None) -> Answer:
         "height": pages[-1].proven.header.height,
         "status": "ok",
     }
-    return Answer(
-        fields, table(["PATIENT"], [[patient] for patient in patients], "nobody"), cohort.note, cohort.exit_code
+    text = table(["PATIENT"], [[patient] for patient in patients], "nobody")
+    pulled = Answer(fields, text, cohort.note, cohort.exit_code)
+    return pulled.said(
+        f"Found {counted(len(patients), 'participant')} of {short(found)}.", body=text if patients else ""
     )
 
 
@@ -597,7 +613,9 @@ def return_results(
         "status": "ok",
     }
     text = facts([("returned to", f"{len(cohort.patients)} participants"), ("sha256", digest.hex())])
-    return Answer(fields, text, cohort.note, cohort.exit_code)
+    return Answer(fields, text, cohort.note, cohort.exit_code).said(
+        f"The results are returned to {counted(len(cohort.patients), 'participant')}.", short(found)
+    )
 
 
 def _chosen_cohort(session: Session, key: Key, study: str, to: tuple[str, ...]) -> _Cohort:
@@ -652,7 +670,8 @@ def results(session: Session, study_id: str, who: str | None) -> Answer:
             "sha256": returned.sha256,
             "time": returned.time,
         }
-        return Answer(fields, facts(fields.items()))
+        sentence = f"The results of {short(found)} are at {fields['place']}"
+        return Answer(fields, facts(fields.items())).said(sentence, when(returned.time), f"SHA-256 {returned.sha256}")
 
     named, is_participant = _named_results(session, found, key)
     has_others = False

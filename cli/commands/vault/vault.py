@@ -2,6 +2,7 @@
 
 import os
 import secrets
+from dataclasses import replace
 from importlib import import_module
 from pathlib import Path
 from urllib.parse import quote
@@ -22,10 +23,11 @@ from caretrace.operations.operation import NoQuestion
 from caretrace.operations.record import REFUSED_REGISTRATIONS
 from cli.command import Answer, Noun
 from cli.home import as_owner, home_option, running_pid
-from cli.layout import facts, table
+from cli.layout import facts, short, table
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase, reading
 from cli.passphrases import Passphrases
 from cli.session import home_of
+from cli.summary import Mark, counted
 from node.config import Home
 
 # --- Checking ---------------------------------------------------------------------------------------------------------
@@ -69,10 +71,13 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool) -> Answer:
         report |= {"ok": not damaged, "damaged": msgspec.to_builtins(damaged), "restored": restored}
     rows = [[each.record, each.code, each.why] for each in damaged]
     text = facts([("ok", not damaged), ("records", found.records), ("restored", ", ".join(restored) or None)])
+    sentence = f"Checked {counted(found.records, 'record')}. Damaged: {len(damaged) or 'none'}."
+    details = f"restored: {', '.join(map(short, restored))}" if restored else ""
+    checked = Answer(report, text).said(sentence, details, mark=Mark.BAD if damaged else Mark.GOOD)
     if damaged:
         text += "\n\n" + table(["DAMAGED", "CODE", "WHY"], rows, "")
         text += "" if fetch else "\n\nto fetch records that other members also have: caretrace vault verify --fetch"
-    return Answer(report, text, exit_code=Exit.UNVERIFIED if damaged else Exit.OK)
+    return replace(checked, text=text, exit_code=Exit.UNVERIFIED if damaged else Exit.OK)
 
 
 def _fetch(session: Session, damaged: list[RecordDamage]) -> tuple[list[RecordDamage], list[str]]:
@@ -143,7 +148,10 @@ def unpack(home: Path | None, passphrases: Passphrases) -> Answer:
         hint = "start the node, and wait until the network has a quorum; see also caretrace vault refused"
         raise CareTraceError(error.code, str(error), hint=hint) from None
     fields = {"home": str(place.path), "files": files}
-    return Answer(fields, f"{facts(fields.items())}\n\nInstall the older release now. Give its backups a new folder.")
+    done = Answer(fields, facts(fields.items())).said(
+        f"Unpacked the store of {place.path} into {counted(files, 'file')}."
+    )
+    return done.followed_by("\n\nInstall the older release now. Give its backups a new folder.")
 
 
 # --- Sealing ----------------------------------------------------------------------------------------------------------
@@ -188,7 +196,11 @@ def seal(key: Path, home: Path | None, passphrases: Passphrases) -> Answer:
     after += f"\nMAKE A COPY OF {key}: nothing else opens the node's keys."
     after += "\nMAKE A BACKUP NOW: caretrace backup create. Older backups open only with the old passphrase."
     after += "\nKeep the old passphrase in a safe until they have expired."
-    return Answer(fields, f"{facts(fields.items())}\n\n{after}")
+    return (
+        Answer(fields, facts(fields.items()))
+        .said(f"The node's keys now open only with {key}.")
+        .followed_by(f"\n\n{after}")
+    )
 
 
 def _seal(home: Home, file: KeyFile, fresh: bytes, passphrases: Passphrases) -> None:
