@@ -9,20 +9,19 @@ from typing import Literal
 import msgspec
 
 from caretrace.answers.consent import Provision
-from caretrace.answers.members import Evidence, Member
-from caretrace.answers.people import Person, Recovery
+from caretrace.answers.members import Evidence
+from caretrace.answers.people import Recovery
 from caretrace.answers.trail import ActorNames, TrailLine
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, as_answer
-from caretrace.client.lookup import ask, find_id, find_transaction
+from caretrace.client.lookup import ask, find_id, find_transaction, person_of
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key, Wallet
 from caretrace.keys.did import encode_did, is_did
 from caretrace.operations.consent import CONSENT, CONSENTS, OneConsent
 from caretrace.operations.ledger import TRANSACTION, OneTransaction
-from caretrace.operations.members import MEMBER, PIECE_OF_EVIDENCE, OneEvidence, OneMember
+from caretrace.operations.members import PIECE_OF_EVIDENCE, OneEvidence
 from caretrace.operations.operation import OfPatient
-from caretrace.operations.people import PERSON, PersonQuestion
 from caretrace.protocol.codes import ROLES
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer
@@ -53,22 +52,7 @@ def _proved_by(session: Session, text: str) -> str:
     raise CareTraceError("evidence.not_found", detail, hint="list the evidence: caretrace evidence list")
 
 
-# --- People and members -----------------------------------------------------------------------------------------------
-
-
-def person_of(session: Session, did: str, *, only_keys: bool = False) -> Person:
-    """Return what the node shows of a patient or a practitioner."""
-    return ask(session, PERSON, PersonQuestion(did, only_keys))[0]
-
-
-def member_named(session: Session, name: str) -> Member:
-    """Return a current or removed member."""
-    return ask(session, MEMBER, OneMember(name))[0]
-
-
-def current_members(session: Session) -> list[Member]:
-    """Return the members, by name."""
-    return as_answer(session.members(), list[Member])
+# --- From DIDs to names -----------------------------------------------------------------------------------------------
 
 
 def with_names(session: Session, people: Iterable[str]) -> Wallet:

@@ -2,19 +2,17 @@
 
 from dataclasses import dataclass
 from datetime import datetime
-from urllib.parse import quote
-
-import msgspec
 
 from caretrace.client.errors import usage_error
-from caretrace.client.http import Json
-from caretrace.client.lookup import find_acting, find_id, find_signer
+from caretrace.client.lookup import ask, find_acting, find_id, find_signer
 from caretrace.client.provisions import ConsentOptions, provision_of
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.times import moment_of
 from caretrace.client.wallet import Key
 from caretrace.client.writing import Call
+from caretrace.operations.consent import CONSENT, OneConsent
+from caretrace.operations.study import STUDY, OneStudy
 from caretrace.protocol.consent import (
     ConsentGranted,
     ConsentRevoked,
@@ -128,10 +126,6 @@ def _end_of(receipt: Receipt) -> datetime | None:
     return None if end_s is None else moment_of(end_s * 1000)
 
 
-class _Consent(msgspec.Struct):
-    patient: str
-
-
 def _resolve(session: Session, thing: IdKind, text: str) -> str:
     """Return the whole id of a consent or an exclusion, which end by different commands."""
     if thing is IdKind.CONSENT and text.startswith(IdKind.EXCLUSION.prefix):
@@ -150,19 +144,13 @@ def _owner_key(session: Session, consent_id: str, signer: str | None) -> Key:
         return session.key(signer)
     if len(keys := session.wallet.keys()) == 1:
         return session.key(keys[0].name)  # This needs no node.
-    return find_signer(session, session.node.get(f"/v1/consents/{quote(consent_id)}", _Consent).patient)
-
-
-class _StudyPlan(msgspec.Struct):
-    plan: Json | None = None
+    return find_signer(session, ask(session, CONSENT, OneConsent(consent_id))[0].patient)
 
 
 def _agree_to_names(session: Session, provision: Provision, *, with_names: bool) -> tuple[Provision, str]:
     """Return a grant's provision, with the agreement to names if the patient gives it, and what to tell the patient."""
-    plans = (
-        (each, session.node.get(f"/v1/studies/{IdKind.STUDY.id(each)}", _StudyPlan).plan) for each in provision.studies
-    )
-    asking = tuple(each for each, plan in plans if plan and plan.get("names"))
+    plans = ((each, ask(session, STUDY, OneStudy(IdKind.STUDY.id(each)))[0].plan) for each in provision.studies)
+    asking = tuple(each for each, plan in plans if plan and plan.names)
     named = ", ".join(map(IdKind.STUDY.id, asking))
     if not asking:
         return provision, "None of these studies asks for names, so none gets yours." if with_names else ""

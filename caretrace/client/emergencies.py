@@ -7,11 +7,10 @@ from dataclasses import dataclass
 from datetime import datetime
 from urllib.parse import quote
 
-import msgspec
-
-from caretrace.answers.emergency import LinkedFiles
+from caretrace.answers.emergency import Emergency, EmergencyPage, LinkedFiles
 from caretrace.client.errors import CareTraceError, usage_error
-from caretrace.client.http import Hex, part_of
+from caretrace.client.http import from_hex
+from caretrace.client.lookup import current_members, person_of
 from caretrace.client.provisions import category
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -33,27 +32,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.refusals import REFUSALS
 
 
-class _Patient(msgspec.Struct):
-    member: str
-    sealing_key: Hex
-    custodians: list[str] = []
-
-
-class OpenCase(msgspec.Struct):
-    """An emergency as the node shows it."""
-
-    transaction: Hex
-    patient: str
-    categories: list[str]
-    until: str
-    review_by: str
-
-
-class _OpenCases(msgspec.Struct):
-    cases: list[OpenCase]
-
-
-def open_already(session: Session, practitioner: bytes, patient: bytes, named: tuple[str, ...]) -> OpenCase | None:
+def open_already(session: Session, practitioner: bytes, patient: bytes, named: tuple[str, ...]) -> Emergency | None:
     """Find an open emergency of the signer that covers what they want to read, and whose review is not late.
 
     Attack, by mistake: each emergency needs a review, and after too many, everybody needs a second signature.
@@ -61,7 +40,7 @@ def open_already(session: Session, practitioner: bytes, patient: bytes, named: t
     query = {"practitioner": encode_did(practitioner), "open": "true"}
     # The ledger's time does not advance while nobody writes to it.
     wanted, now = set(named or EMERGENCY_CATEGORIES), rfc3339(int(time.time() * 1000))
-    for case in session.node.get("/v1/cases", _OpenCases, **query).cases:
+    for case in session.node.get("/v1/cases", EmergencyPage, **query).cases:
         is_live = now < min(case.until, case.review_by)
         if is_live and case.patient == encode_did(patient) and wanted <= set(case.categories):
             return case
@@ -76,17 +55,17 @@ def _sealed(session: Session, practitioner: bytes, patient: bytes, text: str) ->
     # Imported late: it loads `cryptography`, which only sealing needs.
     from caretrace.keys.encryption import SealError, Words, seal_words
 
-    known = session.node.get(f"/v1/people/{quote(encode_did(patient))}", _Patient, keys="true")
+    known = person_of(session, encode_did(patient), only_keys=True)
     hospitals = map(session.present_name, (session.member_of(encode_did(practitioner)), known.member))
-    told = dict.fromkeys([*hospitals, *known.custodians])
-    members = {part_of(each, "name", str): each for each in session.members()}
-    keys = {name: part_of(each, "encryption_key", Hex) for name, each in members.items()}
-    treating = [name for name, each in members.items() if each.get("treats") and name not in told]
+    told = dict.fromkeys([*hospitals, *(known.custodians or ())])
+    members = {each.name: each for each in current_members(session)}
+    keys = {name: each.encryption_key for name, each in members.items()}
+    treating = [name for name, each in members.items() if each.treats and name not in told]
     told = told if len(told) > 1 else told | dict.fromkeys(treating or keys)
     readers = [known.sealing_key, *(keys[name] for name in told if name in keys)][:WORDS_READERS_MAX]
     about = Words(session.genesis.chain_id, patient, practitioner)
     try:
-        raw = list(map(bytes.fromhex, readers))
+        raw = list(map(from_hex, readers))
         return tuple(SealedWords(reader, seal_words(reader, text, about)) for reader in raw)
     except SealError as error:
         raise usage_error(f"--words: {error}").for_programs(f"words=: {error}") from None
@@ -95,7 +74,7 @@ def _sealed(session: Session, practitioner: bytes, patient: bytes, text: str) ->
 def _add_what_to_do(session: Session, error: CareTraceError, practitioner: bytes) -> None:
     """Add whom to call, and the number to read to them, to the refusal ``emergency.second_needed``."""
     own = session.present_name(session.member_of(encode_did(practitioner)))
-    hospitals = [part_of(each, "name", str) for each in session.members() if each.get("treats")]
+    hospitals = [each.name for each in current_members(session) if each.treats]
     hospitals = [name for name in hospitals if name != own]
     if hospitals and error.transaction:
         error.hint = how_to_get_a_second(error.transaction, hospitals)

@@ -9,13 +9,18 @@ from urllib.parse import quote
 
 import msgspec
 
+from caretrace.answers.ledger import Matches
+from caretrace.answers.members import Member
+from caretrace.answers.people import Person
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import Hex, Json, as_answer, part_of
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.keyfile import KeyFileMissingError
+from caretrace.operations.members import MEMBER, OneMember
 from caretrace.operations.operation import A, Operation, Q
+from caretrace.operations.people import PERSON, PersonQuestion
 from caretrace.protocol.block import CERTIFICATE, HEADER, RESULT
 from caretrace.protocol.codec import DecodeError, encode
 from caretrace.protocol.genesis import Genesis
@@ -30,10 +35,6 @@ from caretrace.protocol.receipt import (
 
 _HEX = re.compile(r"\A[0-9a-f]{1,64}\Z")
 _PARAMETER = re.compile(r"\{(\w+)(?::path)?\}")
-
-
-class _Matches(msgspec.Struct):
-    matches: list[str]
 
 
 def find_did(session: Session, who: str) -> str:
@@ -108,7 +109,7 @@ def _not_an_id(text: str, noun: str, listed_by: str) -> CareTraceError:
 
 
 def _search(session: Session, text: str, noun: str, code: str, hint: str | None = None) -> str:
-    matches = session.node.get(f"/v1/resolve/{quote(text, safe='')}", _Matches).matches
+    matches = session.node.get(f"/v1/resolve/{quote(text, safe='')}", Matches).matches
     found = [match for match in matches if match.startswith(text)]
     if not found:
         raise CareTraceError(code, f"there is no {noun} whose id begins with {text}", hint=hint)
@@ -155,6 +156,21 @@ def _path_and_query(template: str, question: msgspec.Struct) -> tuple[str, Json]
     given = msgspec.to_builtins(question)
     path = _PARAMETER.sub(lambda name: quote(str(given.pop(name[1])), safe=""), template)
     return path, {name: str(value).lower() if isinstance(value, bool) else value for name, value in given.items()}
+
+
+def person_of(session: Session, did: str, *, only_keys: bool = False) -> Person:
+    """Return what the node shows of a patient or a practitioner."""
+    return ask(session, PERSON, PersonQuestion(did, only_keys))[0]
+
+
+def member_named(session: Session, name: str) -> Member:
+    """Return a current or removed member."""
+    return ask(session, MEMBER, OneMember(name))[0]
+
+
+def current_members(session: Session) -> list[Member]:
+    """Return the members, by name."""
+    return as_answer(session.members(), list[Member])
 
 
 def fetch_all(session: Session, path: str, name: str, cursor: str = "before", **query: object) -> Json:

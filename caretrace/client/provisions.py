@@ -6,12 +6,12 @@ from dataclasses import dataclass
 from secrets import token_bytes
 from typing import Any
 
-import msgspec
 from msgspec.structs import replace
 
+from caretrace.answers.consent import LabelKeeper, LabelTag, SealedLabelRule
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Hex, part_of
-from caretrace.client.lookup import find_id, find_signer
+from caretrace.client.http import from_hex
+from caretrace.client.lookup import current_members, find_id, find_signer
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
@@ -181,8 +181,8 @@ def ledger_name(session: Session, name: str) -> str:
 
 def _present_members(session: Session) -> list[str]:
     """Return the current members, and those whom they have taken over from: their staff keeps the old name."""
-    members = session.members()
-    return [name for each in members for name in (part_of(each, "name", str), *each.get("predecessors", ()))]
+    members = current_members(session)
+    return [name for each in members for name in (each.name, *each.predecessors)]
 
 
 def _exceptions(session: Session, excepted: Sequence[str], effect: Effect) -> tuple[Provision, ...]:
@@ -240,20 +240,6 @@ def _labels_meant(codes: Sequence[str], effect: Effect) -> tuple[bytes, ...]:
 _PATH = "/v1/label-rules"
 
 
-class _Keeper(msgspec.Struct):
-    member: str
-    encryption_key: Hex
-
-
-class _SealedAnswer(msgspec.Struct):
-    answer: Hex
-
-
-class _Label(msgspec.Struct):
-    tag: Hex
-    not_covered: list[str]
-
-
 def with_tags(
     session: Session, patient: str, draft: Provision, signer: Callable[[], Key], *, is_exclusion: bool
 ) -> Provision:
@@ -287,16 +273,16 @@ def _ask_keeper(
     # Imported late: it loads `cryptography`, which only sealing needs.
     from caretrace.keys import encryption
 
-    keeper, chain_id = session.node.get(_PATH, _Keeper, patient=patient), session.genesis.chain_id
+    keeper, chain_id = session.node.get(_PATH, LabelKeeper, patient=patient), session.genesis.chain_id
     question = encryption.RuleQuestion(parse_did(patient), draft, is_exclusion, token_bytes(32))
     if keeper.member != session.status.member:
         key = signer()
         signature = sign(session.open(key)["signing"], question.preimage(chain_id))
         question = replace(question, signed=(key.signing_key, signature))
     try:
-        sealed = encryption.seal_question(bytes.fromhex(keeper.encryption_key), question, chain_id)
-        said = session.node.post_msgpack(_PATH, sealed, _SealedAnswer, patient=patient)
-        answer = encryption.open_answer(question, bytes.fromhex(said.answer))
+        sealed = encryption.seal_question(from_hex(keeper.encryption_key), question, chain_id)
+        said = session.node.post_msgpack(_PATH, sealed, SealedLabelRule, patient=patient)
+        answer = encryption.open_answer(question, from_hex(said.answer))
     except encryption.SealError:
         detail = f"the node's answer about the labels is not from {keeper.member}; nothing was signed"
         hint = f"use the node of {keeper.member}"
@@ -327,12 +313,12 @@ def _ask_others(
 def _ask_node(session: Session, patient: str, draft: Provision) -> tuple[Provision, tuple[str, ...]]:
     """Ask for each tag in the clear, as releases up to 0.4.0 require."""
     found = {
-        tag: session.node.get("/v1/labels", _Label, patient=patient, sensitivity=PLACEHOLDERS[tag])
+        tag: session.node.get("/v1/labels", LabelTag, patient=patient, sensitivity=PLACEHOLDERS[tag])
         for tag in _labels_in(draft)
     }
 
     def tagged(provision: Provision) -> Provision:
-        tags = (bytes.fromhex(found[tag].tag) if tag in found else tag for tag in provision.tags)
+        tags = (from_hex(found[tag].tag) if tag in found else tag for tag in provision.tags)
         return replace(provision, tags=tuple(tags), provisions=tuple(map(tagged, provision.provisions)))
 
     return tagged(draft), tuple(sorted({member for label in found.values() for member in label.not_covered}))

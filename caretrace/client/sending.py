@@ -11,12 +11,13 @@ import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from urllib.parse import quote
 
 import msgspec
 
+from caretrace.answers.ledger import MemberSignature
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Hex, part_of
+from caretrace.client.http import Hex, from_hex
+from caretrace.client.lookup import current_members, person_of
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did
@@ -49,10 +50,6 @@ LIFETIME_S = 600
 
 class _Acceptance(msgspec.Struct):
     transactions: list[str]
-
-
-class _Signature(msgspec.Struct):
-    signature: Hex
 
 
 def sign(session: Session, key: Key | None, call: Value, *, sponsored: bool, lifetime_s: int | None = None) -> bytes:
@@ -106,8 +103,8 @@ def make_body(
 
 
 def _sponsor(session: Session, body: bytes, signatures: Sequence[bytes]) -> bytes:
-    answer = session.node.post_msgpack("/v1/sponsor", [body, list(signatures)], _Signature)
-    return bytes.fromhex(answer.signature)
+    answer = session.node.post_msgpack("/v1/sponsor", [body, list(signatures)], MemberSignature)
+    return from_hex(answer.signature)
 
 
 def send(session: Session, body: bytes, signatures: Sequence[bytes]) -> None:
@@ -219,10 +216,6 @@ def require_protocol(session: Session, version: int) -> None:
 # --- Calls with a sealed text -----------------------------------------------------------------------------------------
 
 
-class _Keys(msgspec.Struct):
-    sealing_key: Hex
-
-
 def seal_text(
     session: Session,
     text: str,
@@ -245,12 +238,12 @@ def seal_text(
 
     if not text.strip():
         raise usage_error(f"{option} is empty", f"{option} TEXT")
-    keys = [session.node.get(f"/v1/people/{quote(did)}", _Keys, keys="true").sealing_key for did in people]
+    keys = [person_of(session, did, only_keys=True).sealing_key for did in people]
     named = set(members)
-    keys += [part_of(each, "encryption_key", Hex) for each in session.members() if each["name"] in named]
+    keys += [each.encryption_key for each in current_members(session) if each.name in named]
     words = Words(session.genesis.chain_id, patient, speaker)
     try:
-        return tuple(SealedWords(key, seal_words(key, text, words)) for key in map(bytes.fromhex, dict.fromkeys(keys)))
+        return tuple(SealedWords(key, seal_words(key, text, words)) for key in map(from_hex, dict.fromkeys(keys)))
     except SealError as error:
         raise usage_error(f"{option}: {error}") from None
 

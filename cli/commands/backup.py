@@ -23,6 +23,7 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase, passphrase
 from cli.passphrases import Passphrases
 from cli.progress import Progress
 from cli.session import home_of
+from cli.summary import Mark, counted
 from cli.times import AGO
 from node.backup import mirror
 from node.backup.backups import CreatedBackup, open_records
@@ -62,7 +63,10 @@ def key(file: Path, show: bool, passphrases: Passphrases, no_passphrase: bool) -
         return Answer({"file": str(file), "recipient": known[0]}, known[0])
     recipient = create_key(file, passphrases.choose("the key of backups", unprotected=no_passphrase))
     fields = {"file": str(file), "recipient": recipient}
-    return Answer(fields, f"{facts(fields.items())}\n\nTAKE {file} OFFLINE: without it no backup opens.")
+    done = Answer(fields, facts(fields.items())).said(
+        f"{file} has a new key. Make backups for this recipient:", recipient
+    )
+    return done.followed_by(f"\n\nTAKE {file} OFFLINE: without it no backup opens.")
 
 
 @backup.command(
@@ -127,7 +131,9 @@ def create(
         "expired": list(made.expired),
     }
     words = "The backup has everything else. See what to do: caretrace health, and caretrace vault verify"
-    return replace(answer_with_damage(fields, made.damaged, words if made.damaged else None), note=note)
+    return replace(
+        answer_with_damage("The backup is written.", fields, made.damaged, words if made.damaged else None), note=note
+    )
 
 
 def _note_attempt(home: Home, made_ms: int | None, failure: str, slot: int = 0) -> str:
@@ -219,7 +225,10 @@ def download(folder: Path, **options: str | Path | None) -> Answer:
     with _bucket(Home(Path.cwd()), settings, "--") as bucket, Progress("fetched", "files") as progress:
         fetched = mirror.download(bucket, backups, progress.tell)
     fields = {"folder": str(folder), "newest": backups.newest(), "backups": len(backups.names()), "fetched": fetched}
-    return Answer(fields, f"{facts(fields.items())}\n\nCheck them: caretrace backup verify {shlex.quote(str(folder))}")
+    done = Answer(fields, facts(fields.items())).said(
+        f"Fetched {counted(fetched, 'file')} to {folder}.", f"newest backup {backups.newest()}"
+    )
+    return done.followed_by(f"\n\nCheck them: caretrace backup verify {shlex.quote(str(folder))}")
 
 
 @backup.command(
@@ -261,7 +270,7 @@ def verify(folder: Path, key_file: Path | None, node_passphrase_file: Path | Non
         words = (
             f"Remove damaged files from {folder / 'vault'}; the next backup copies them again, if the node has them."
         )
-    return answer_with_damage(fields, bad, words)
+    return answer_with_damage(f"Checked the backups in {folder}.", fields, bad, words)
 
 
 def _check_no_home(folder: Path, home: Home, config: Config) -> None:
@@ -275,10 +284,12 @@ def _check_no_home(folder: Path, home: Home, config: Config) -> None:
         raise usage_error(f"{folder} has the vault of a node", "a folder for backups alone, best on another disk")
 
 
-def answer_with_damage(fields: dict[str, Any], bad: dict[str, str], words: str | None) -> Answer:
+def answer_with_damage(sentence: str, fields: dict[str, Any], bad: dict[str, str], words: str | None) -> Answer:
     """Add the damaged or missing items to an answer, and set the exit code."""
     shown = facts((name, value) for name, value in fields.items() if name != "next")
     damage = table(["DAMAGED OR MISSING", "WHY"], bad.items(), "") if bad else None
-    text = "\n\n".join(part for part in (shown, damage, words) if part)
     listed = [{"name": name, "why": why} for name, why in bad.items()]
-    return Answer({"ok": not bad, **fields, "damaged": listed}, text, exit_code=Exit.UNVERIFIED if bad else Exit.OK)
+    done = Answer({"ok": not bad, **fields, "damaged": listed}, shown, exit_code=Exit.UNVERIFIED if bad else Exit.OK)
+    verdict = f"Damaged or missing: {len(bad):,}." if bad else "No damage was found."
+    said = done.said(f"{sentence} {verdict}", body=shown, mark=Mark.BAD if bad else Mark.GOOD)
+    return said.followed_by("".join(f"\n\n{part}" for part in (damage, words) if part))

@@ -21,8 +21,9 @@ from urllib.parse import urlsplit
 import click
 import msgspec
 
+from caretrace.answers.status import Peer, ProtocolVersions, Status
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json
+from caretrace.client.http import Json, as_answer
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.keyfile import KeyFileError, KeyFileNotPrivateError, load_key_file
@@ -308,19 +309,19 @@ def _ports(config: Config, *, is_running: bool) -> Iterator[Finding]:
             yield Finding("port", "bad", f"the node runs, and {address} does not answer", "see the node's log")
 
 
-def _peers(ask_status: Callable[[], Json]) -> list[Json] | None:
+def _peers(ask_status: Callable[[], Json]) -> list[Peer] | None:
     """Return what the node says about its connections to the other members; None if it does not say."""
-    with suppress(CareTraceError, KeyError):
-        return list(ask_status()["peers"])
+    with suppress(CareTraceError):
+        return as_answer(ask_status(), Status).peers
     return None
 
 
-def _connection(peer: Json) -> Finding:
-    name, why = str(peer["name"]), peer.get("why", "not connected")
-    if not peer.get("connected"):
+def _connection(peer: Peer) -> Finding:
+    name, why = peer.name, peer.why or "not connected"
+    if not peer.connected:
         return Finding(name, "doubtful", f"no record can be exchanged with it: {why}", _advice(why))
-    if peer.get("via"):
-        return Finding(name, "good", f"connected through {peer['via']}, because the direct way fails: {why}")
+    if peer.via:
+        return Finding(name, "good", f"connected through {peer.via}, because the direct way fails: {why}")
     return Finding(name, "good", "connected")
 
 
@@ -412,56 +413,56 @@ def _missed_upgrade(home: Home, config: Config) -> Iterator[Finding]:
         yield Finding("protocol", "doubtful", found, how_to_support(upgrade.version))
 
 
-def _uses_old_keys(home: Home, status: Json) -> bool:
+def _uses_old_keys(home: Home, status: Status) -> bool:
     """Return whether a node has not been restarted since its keys were replaced."""
     with suppress(KeyFileError):
-        keys = {f"{name}_key": key.hex() for name, key in load_key_file(home.key_file).public.items()}
-        return any(status.get(name, key) != key for name, key in keys.items())
+        keys = load_key_file(home.key_file).public
+        return (status.service_key, status.encryption_key) != (keys["service"].hex(), keys["encryption"].hex())
     return False
 
 
 def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[Finding]:
     try:
-        status = ask_status()
+        status = as_answer(ask_status(), Status)
     except CareTraceError as error:
         yield Finding("node", "bad", f"process {pid} runs, and {error}", "see its log")
         return
-    release, installed = status.get("release", FIRST_PROGRAMS[0]), version_of("caretrace")
+    release, installed = status.release or FIRST_PROGRAMS[0], version_of("caretrace")
     if release != installed:
         found = f"the node still runs CareTrace {release}, and {installed} is installed"
         yield Finding("program", "doubtful", found, "restart the node")
-    reasons = status.get("why_not") or []
+    reasons = status.why_not or []
     for reason in reasons:
-        advice = next((advice for part, advice in _ADVICE.items() if part in str(reason)), _MENDS_ITSELF)
+        advice = next((advice for part, advice in _ADVICE.items() if part in reason), _MENDS_ITSELF)
         if _REKEY in advice and _uses_old_keys(home, status):
             advice = "restart it: its keys were replaced since it started"
         elif advice == _RESTART and home.next_key_file.exists():
             advice = "put the pending keys in place, then restart it: caretrace members rekey {home}"
-        advice = advice.format(name=status.get("name"), home=home_option(home.path))
-        yield Finding("node", "bad", str(reason), advice)
+        advice = advice.format(name=status.name, home=home_option(home.path))
+        yield Finding("node", "bad", reason, advice)
     if not reasons:
-        yield Finding("node", "good", f"process {pid} is ready at height {status.get('height')}")
-    if unchecked := status.get("state_unchecked_percent"):
+        yield Finding("node", "good", f"process {pid} is ready at height {status.height}")
+    if unchecked := status.state_unchecked_percent:
         yield Finding("ledger", "good", f"the node checks its state since the start: {unchecked} % are left")
-    for warning in status.get("warnings") or []:
-        is_adoption = "backup of" in str(warning)
+    for warning in status.warnings or []:
+        is_adoption = "backup of" in warning
         advice = "see docs/guide/merger.md" if is_adoption else "correct this before it stops the node or its users"
-        yield Finding("node", "doubtful", str(warning), advice)
-    for duty in status.get("duties") or []:
-        yield Finding("duty", "doubtful", str(duty.get("what")), str(duty.get("do")))
-    yield from _upgrade(status.get("protocol") or {})
-    behind_s = int(status.get("time_ms", 0)) / 1000 - time.time()
+        yield Finding("node", "doubtful", warning, advice)
+    for duty in status.duties or []:
+        yield Finding("duty", "doubtful", duty.what, duty.do)
+    yield from _upgrade(status.protocol) if status.protocol else ()
+    behind_s = status.time_ms / 1000 - time.time()
     if behind_s > _CLOCK_BEHIND_S_MAX:
         found = f"this machine's clock is {behind_s:.0f} s behind the newest block"
         yield Finding("clock", "bad", found, "synchronise it with NTP")
 
 
-def _upgrade(protocol: Json) -> Iterator[Finding]:
+def _upgrade(protocol: ProtocolVersions) -> Iterator[Finding]:
     """Check whether the node supports an upgrade that the members have accepted."""
-    upgrade = protocol.get("upgrade")
-    if upgrade and int(upgrade["version"]) > int(protocol["newest"]):
-        version = int(upgrade["version"])
-        found = f"the network moves to protocol version {version} at {upgrade['at']}, which this node does not support"
+    upgrade = protocol.upgrade
+    if upgrade and upgrade.version > protocol.newest:
+        version = upgrade.version
+        found = f"the network moves to protocol version {version} at {upgrade.at}, which this node does not support"
         yield Finding("protocol", "bad", found, f"{how_to_support(version)}: docs/upgrading.md")
 
 

@@ -9,6 +9,7 @@ import click
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
+from caretrace.client.lookup import person_of
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key, Wallet, next_file, organisation_key
 from caretrace.client.writing import commit
@@ -20,7 +21,7 @@ from caretrace.protocol.people import (
 )
 from cli.command import Answer, Noun
 from cli.layout import facts, table
-from cli.lookup import person_of, show_acting, still_acting
+from cli.lookup import show_acting, still_acting
 from cli.options import FILE, keeping, new_passphrase, signing
 from cli.passphrases import Passphrases
 from cli.summary import counted

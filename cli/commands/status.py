@@ -20,6 +20,7 @@ from caretrace.operations.operation import NoQuestion
 from cli.command import Answer, Verb, safe_text, show, text_of
 from cli.layout import facts, is_terminal, table
 from cli.options import reading
+from cli.session import home_of_node
 from cli.summary import Mark, Summary, ago, counted, listed, marked, when
 
 LOSSES = ("records_missing", "files_damaged")
@@ -44,7 +45,7 @@ def status(ctx: click.Context, session: Session, watch: bool) -> Answer:
         show(_answer(*ask_status(session)), "caretrace.status/1", as_json=ctx.meta["as_json"])
         time.sleep(_WATCH_S)
     found, fields = ask_status(session)
-    return _answer(found, fields).summarised(lambda: _summary(found, fields))
+    return _answer(found, fields).summarised(lambda: _summary(session, found, fields))
 
 
 def ask_status(session: Session) -> tuple[Status, Json]:
@@ -76,7 +77,7 @@ def peer_table(peers: Sequence[Peer]) -> str:
     return table(["PEER", "CONNECTED", "HEIGHT", "LATENCY MS", "RELEASE", "PROTOCOL", "WHY NOT"], rows, "no peers")
 
 
-def _summary(found: Status, fields: Json) -> Summary:
+def _summary(session: Session, found: Status, fields: Json) -> Summary:
     upgrade = found.protocol and found.protocol.upgrade
     lines = [
         *(marked(Mark.BAD, each) for each in found.why_not or ()),
@@ -92,10 +93,23 @@ def _summary(found: Status, fields: Json) -> Summary:
         f"release {found.release}" if found.release else "",
         f"protocol {found.protocol.version}" if found.protocol else "",
         f"protocol {upgrade.version} from {when(upgrade.at)}" if upgrade else "",
+        _last_backup(session),
     ]
     rest = facts((name, value) for name, value in fields.items() if name not in _SUMMARISED and value != [])
     sentence = f"{found.name} is {'ready' if found.ready else 'not ready'}. {_votes(found)}"
     return Summary(sentence, details, "\n\n".join(filter(None, ("\n".join(lines), rest))), mark)
+
+
+def _last_backup(session: Session) -> str:
+    """Say when the last backup was made, if this user can read the node's home. A missing backup is a duty."""
+    # Imported late: only a terminal gets it.
+    from node.backup.sets import read_note
+
+    try:
+        made_ms = read_note(home_of_node(session)).made_ms
+    except CareTraceError:
+        return ""  # The node is on another machine.
+    return f"last backup {ago(time.time() - made_ms / 1000)}" if made_ms else ""
 
 
 def _votes(found: Status) -> str:
@@ -166,7 +180,7 @@ def _screen(session: Session) -> str:
         for each in found.peers
     ]
     members = table(["MEMBER", "LINK", "ROLE", "BLOCK", "LATENCY MS", "RELEASE"], [own, *others], "")
-    head = text_of(_answer(found, fields).summarised(lambda: _summary(found, fields)))
+    head = text_of(_answer(found, fields).summarised(lambda: _summary(session, found, fields)))
     return f"{head}\n\n{members}\n\n{_newest_blocks(session)}"
 
 

@@ -44,4 +44,6 @@ def stop(home: Path | None, timeout_s: float) -> Answer:
                 "node.still_running", f"process {pid} has not ended in {timeout_s:g} s", hint=f"kill {pid}"
             )
         time.sleep(_LOOK_FOR_END_S)
-    return Answer({"home": str(place.path), "pid": pid}, f"stopped: process {pid}")
+    return Answer({"home": str(place.path), "pid": pid}, f"stopped: process {pid}").said(
+        f"The node in {place.path} has stopped."
+    )

@@ -1,7 +1,9 @@
 import ast
 import json
+import re
 import subprocess
 import sys
+from pathlib import Path
 
 from tests.support.source_tree import ROOT, python_files, shown, syntax_of
 
@@ -48,3 +50,25 @@ def test_a_command_does_not_load_the_other_commands_of_its_group() -> None:
 
     assert "cli.commands.patient.patient" in json.loads(done.stdout)
     assert "cli.commands.patient.export" not in json.loads(done.stdout)
+
+
+def test_no_new_request_of_a_command_goes_without_a_declared_operation() -> None:
+    """Lower the number when you declare one in ``caretrace.operations``."""
+    paths = sum(path.read_text("utf-8").count('"/v1/') for path in python_files("cli"))
+
+    assert paths <= 78
+
+
+def test_a_renamed_field_fails_mypy_in_the_command_that_shows_it(tmp_path: Path) -> None:
+    answers, command = "caretrace/answers/members.py", "cli/commands/evidence.py"
+    between = ["caretrace/operations/operation.py", "caretrace/operations/members.py", "caretrace/client/lookup.py"]
+    renamed = tmp_path / "members.py"
+    renamed.write_text((ROOT / answers).read_text("utf-8").replace("    reporter:", "    witness:"), "utf-8")
+    # Only these files are read, so it takes seconds.
+    settings = tmp_path / "mypy.ini"
+    settings.write_text("[mypy]\nfollow_imports = skip\ncache_dir = /dev/null\n")
+    mypy = [sys.executable, "-m", "mypy", "--config-file", settings, "--shadow-file", answers, renamed]
+
+    done = subprocess.run([*mypy, answers, *between, command], cwd=ROOT, check=False, capture_output=True, text=True)
+
+    assert re.search(rf'{command}:\d+: error: "Evidence" has no attribute "reporter"', done.stdout), done.stdout

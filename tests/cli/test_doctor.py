@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 import cli.commands.doctor
+from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.genesis import load_file
 from caretrace.protocol.members import Upgrade
@@ -59,6 +60,17 @@ def examined(folder: Path, exit_code: int = 0) -> dict[str, dict[str, Any]]:
     answer = answer_of(caretrace("doctor", "--home", "north", "--json", folder=folder), exit_code)
     assert answer["well"] is (exit_code == 0)
     return {finding["subject"]: finding for finding in answer["findings"]}
+
+
+def findings_if(folder: Path, stated: dict[str, Any]) -> list[cli.commands.doctor.Finding]:
+    """Examine north, whose node says these things about itself."""
+    home = Home(folder / "north")
+    status = {f"{name}_key": key.hex() for name, key in load_key_file(home.key_file).public.items()}
+    status |= dict.fromkeys(("member", "network", "chain_id", "engine", "membership", "block_hash", "state_root"), "")
+    status |= dict.fromkeys(("epoch", "height", "time_ms", "view", "mempool"), 0)
+    status |= {"primary": None, "validators": [], "quorum": {"have": 3, "need": 3}, "ready": "why_not" not in stated}
+    peers = [{"connected": False, "height": None, "latency_ms": None} | each for each in stated.get("peers", ())]
+    return list(cli.commands.doctor.examine(home, lambda: status | stated | {"peers": peers}))
 
 
 def test_a_whole_home_whose_node_does_not_run_is_called_doubtful_not_bad(folder: Path) -> None:
@@ -183,7 +195,7 @@ def test_a_node_that_lost_its_vote_log_is_to_be_given_new_keys(folder: Path, mon
     monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
     status = {"name": "north", "why_not": [LOG_LOST]}
 
-    found = list(cli.commands.doctor.examine(Home(folder / "north"), lambda: status))
+    found = findings_if(folder, status)
 
     assert found[-1].try_this.startswith("caretrace members rekey --key north-organisation.key")
 
@@ -194,7 +206,7 @@ def test_a_node_whose_keys_were_just_replaced_is_only_to_be_restarted(
     monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
     status = {"name": "north", "why_not": [LOG_LOST], "service_key": "00" * 32}
 
-    found = list(cli.commands.doctor.examine(Home(folder / "north"), lambda: status))
+    found = findings_if(folder, status)
 
     assert found[-1].try_this.startswith("restart it: ")
 
@@ -218,7 +230,7 @@ def test_a_node_without_a_vote_is_told_how_to_get_it_back(
 ) -> None:
     monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
 
-    found = list(cli.commands.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "why_not": [why]}))
+    found = findings_if(folder, {"name": "north", "why_not": [why]})
 
     assert all(each in found[-1].try_this for each in advised)
 
@@ -231,7 +243,7 @@ def test_a_node_that_still_uses_its_replaced_keys_is_to_be_restarted(
         "its node key is not the one that the ledger states: it follows and has no vote, but 4 of 4 members refuse "
     )
 
-    found = list(cli.commands.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "why_not": [replaced]}))
+    found = findings_if(folder, {"name": "north", "why_not": [replaced]})
 
     assert found[-1].try_this.startswith("restart it; ")
 
@@ -255,7 +267,7 @@ def test_a_founder_that_has_left_the_network_is_not_looked_for(folder: Path, mon
     monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
     status = {"name": "north", "peers": [{"name": "east"}, {"name": "south"}]}
 
-    found = {each.subject for each in cli.commands.doctor.examine(Home(folder / "north"), lambda: status)}
+    found = {each.subject for each in findings_if(folder, status)}
 
     assert found & {"east", "south", "west"} == {"east", "south"}
 
@@ -270,7 +282,7 @@ def test_each_member_with_whom_no_record_can_be_exchanged_is_named(
         {"name": "newcomer", "connected": False, "why": "connection refused"},
     ]
 
-    findings = cli.commands.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "peers": peers})
+    findings = findings_if(folder, {"name": "north", "peers": peers})
 
     found = {each.subject: (each.state, each.detail) for each in findings}
     assert found["east"] == ("good", "connected")
@@ -313,7 +325,7 @@ def test_a_node_that_was_not_restarted_after_an_upgrade_is_found(
 ) -> None:
     monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
 
-    found = list(cli.commands.doctor.examine(Home(folder / "north"), lambda: {"name": "north", "release": release}))
+    found = findings_if(folder, {"name": "north", "release": release})
 
     assert ("program" in {each.subject for each in found}) is is_found
 

@@ -24,7 +24,7 @@ from caretrace.client.emergencies import (
 )
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, from_hex
-from caretrace.client.lookup import ask, entries_of, find_did, find_id
+from caretrace.client.lookup import ask, entries_of, find_did, find_id, person_of
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import make_body, read_draft, require_protocol, send, write_draft
 from caretrace.client.session import Session
@@ -56,7 +56,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, sign_body
 from cli.command import Answer, Verb
 from cli.layout import facts, short, table
-from cli.lookup import actor, actor_of, person_of
+from cli.lookup import actor, actor_of
 from cli.options import FILE, any_case, concerned, reading, signing, writing
 from cli.summary import Mark, Summary, listed, when
 from cli.writing import answer, confirm_second, write, write_call

@@ -18,7 +18,7 @@ from caretrace.answers.emergency import Emergency
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
-from caretrace.client.lookup import entries_of, find_did, find_id
+from caretrace.client.lookup import entries_of, find_did, find_id, member_named, person_of
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339, show_time
 from caretrace.client.trail import Query, TrailPage, VerifiedTrail, between, prove_trail, trail_pages, whole_trail
@@ -31,7 +31,7 @@ from caretrace.protocol.transaction import METHODS
 from cli.command import Answer, Noun
 from cli.layout import short, table, to_the_second
 from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zone_title
-from cli.lookup import actor, member_named, person_of
+from cli.lookup import actor
 from cli.options import any_case, concerned, reading
 from cli.own_log import AccessHistory, answer_list, show_list, show_repeats
 from cli.times import SINCE, UP_TO

@@ -3,7 +3,7 @@
 import click
 import msgspec
 
-from caretrace.client.lookup import find_acting, find_did
+from caretrace.client.lookup import find_acting, find_did, person_of
 from caretrace.client.session import Session
 from caretrace.keys.did import parse_did
 from caretrace.protocol.people import (
@@ -12,7 +12,6 @@ from caretrace.protocol.people import (
 from cli.command import Answer, Verb
 from cli.commands.patient.patient import patient_option, signer_option
 from cli.layout import table
-from cli.lookup import person_of
 from cli.options import writing
 from cli.writing import write
 

@@ -9,7 +9,7 @@ import click
 from caretrace.answers.study import PatientResearch, SealedChoices, Study
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, as_answer
-from caretrace.client.lookup import find_did, find_id
+from caretrace.client.lookup import current_members, find_did, find_id
 from caretrace.client.provisions import category
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -34,7 +34,6 @@ from cli.commands.study.study import (
 )
 from cli.commands.study.terms import duo_options, duo_term, mondo_term
 from cli.layout import facts, printable, table
-from cli.lookup import current_members
 from cli.options import OnePerson, any_case, concerned, restricting, signing, writing
 from cli.sealed_research import (
     closed_note,

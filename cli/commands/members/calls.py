@@ -15,7 +15,7 @@ import msgspec
 from caretrace.answers.members import Member, NextOfficers
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, from_hex
-from caretrace.client.lookup import ask
+from caretrace.client.lookup import ask, current_members, member_named
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import LIFETIME_S, make_body, send
 from caretrace.client.session import Session
@@ -67,7 +67,6 @@ from caretrace.protocol.transaction import (
 )
 from cli.command import Answer, read_text
 from cli.layout import facts
-from cli.lookup import current_members, member_named
 from cli.options import FILE, writing
 from cli.passphrases import Passphrases
 from cli.writing import AnswerFields, answer

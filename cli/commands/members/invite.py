@@ -10,6 +10,7 @@ import msgspec
 from caretrace.answers.ledger import StateValue
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import from_hex
+from caretrace.client.lookup import current_members
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.keyfile import KeyFile, load_key_file
@@ -35,7 +36,6 @@ from cli.home import (
     require_member_name,
 )
 from cli.layout import facts
-from cli.lookup import current_members
 from cli.options import FILE, any_case, signing
 from cli.passphrases import Passphrases
 from cli.service import home_and_service

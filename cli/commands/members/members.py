@@ -22,7 +22,7 @@ from msgspec import UNSET
 from caretrace.answers.members import Member, Proposal, ProposedChange
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, Json, as_answer, from_hex
-from caretrace.client.lookup import ask, entries_of, find_id
+from caretrace.client.lookup import ask, entries_of, find_id, member_named
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import Programs
 from caretrace.client.session import Protocol, Session
@@ -87,7 +87,7 @@ from cli.commands.members.calls import (
 )
 from cli.home import appoint, as_owner, home_option, listening_at, load_card, load_genesis, move_card, running_pid
 from cli.layout import facts, printable, short, table
-from cli.lookup import find_evidence, member_named
+from cli.lookup import find_evidence
 from cli.options import FILE, FOLDER, INPUT, allow_fewer, any_case, passphrase, reading, signing, writing
 from cli.passphrases import Passphrases
 from cli.session import home_of_node
@@ -193,7 +193,21 @@ def show(session: Session, name: str) -> Answer:
     words = f"\n\n{_REMOVED}" if found.removed else ""
     if found.successor:
         words = f"\n\nremoved: {found.successor} has taken over its patients, staff, records and goods"
-    return Answer(fields, facts(fields.items()) + words)
+    standing = (
+        "was removed" if found.removed else "validates" if found.validates else "is a member, and does not validate"
+    )
+    about = {
+        "roles": found.roles,
+        "addresses": found.addresses,
+        "signed by": _signed_by(found),
+        "treats": _treats(found),
+        "took over from": found.predecessors or None,
+        "keys replaced": found.keys_replaced,
+    }
+    body = "\n\n".join([facts(about.items()), *_pending(found)])
+    return (
+        Answer(fields, facts(fields.items())).said(f"{found.name} {standing}.", body=body, mark=None).followed_by(words)
+    )
 
 
 @members.command("proposals", example="caretrace members proposals --open --node north")
@@ -998,7 +1012,7 @@ def rekey(
     fields = {"name": name, "home": str(home.path), **told.fields, **keys, "restart": runs}
     place = home_option(home.path)
     after = f"Restart the node: caretrace stop {place}; caretrace start {place}" if runs else f"caretrace start {place}"
-    return Answer(fields, f"{facts(fields.items())}\n\n{after}")
+    return Answer(fields, facts(fields.items())).said(f"The node of {name} has new keys.").followed_by(f"\n\n{after}")
 
 
 def _fresh_keys(home: Home, name: str, kinds: Sequence[str], passphrases: Passphrases) -> KeyFile:
@@ -1188,7 +1202,10 @@ def move(session: Session, host: str | None, port: int | None) -> Answer:
         os.kill(pid, signal.SIGHUP)
         _await_announcement(session, config.name, advertise)
     fields = {"name": config.name, "addresses": advertise, "listen": listen, "restart": needs_restart}
-    return Answer(fields, f"{facts(fields.items())}\n\n{_next_step(home.path, pid, needs_restart=needs_restart)}")
+    done = Answer(fields, facts(fields.items())).said(
+        f"The settings of {config.name} have its new address.", *advertise
+    )
+    return done.followed_by(f"\n\n{_next_step(home.path, pid, needs_restart=needs_restart)}")
 
 
 def _next_step(home: Path, pid: int | None, *, needs_restart: bool) -> str:

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, Node
 from caretrace.client.locator import Locator
+from caretrace.client.lookup import member_named
 from caretrace.client.session import Session
 from caretrace.client.wallet import organisation_key
 from caretrace.keys.keyfile import KeyFileMissingError, load_key_file
@@ -40,7 +41,6 @@ from cli.commands.members.calls import officers_of
 from cli.founding.draft import tolerance
 from cli.home import Card, as_owner, home_option, load_appointed, load_card, load_genesis, note_appointed, running_pid
 from cli.layout import table
-from cli.lookup import member_named
 from cli.options import FILE, FOLDER, allow_fewer, any_case, passphrase, reading
 from cli.passphrases import Passphrases
 from cli.session import home_of

@@ -8,7 +8,7 @@ from caretrace.answers.consent import ReadsCheck
 from caretrace.answers.record import Record
 from caretrace.client.errors import usage_error
 from caretrace.client.http import as_answer
-from caretrace.client.lookup import ask, find_acting
+from caretrace.client.lookup import ask, find_acting, person_of
 from caretrace.client.record_lists import list_records
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -21,7 +21,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from cli.command import Answer, Verb
 from cli.layout import facts
-from cli.lookup import grantees, person_of
+from cli.lookup import grantees
 from cli.options import signing
 from cli.writing import confirm_second
 

@@ -16,8 +16,8 @@ import msgspec
 from caretrace.answers.gaps import RecordGap
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json, part_of
-from caretrace.client.lookup import find_did
+from caretrace.client.http import Json
+from caretrace.client.lookup import find_did, person_of
 from caretrace.client.many_reads import ManyReads, WantedRecord
 from caretrace.client.record_lists import fields_of, list_records, notes_on, wait_for_ehrs, will_pass
 from caretrace.client.session import Session
@@ -37,7 +37,7 @@ from cli.progress import Progress
 from cli.record_files import write_record
 from cli.sealed_research import is_sealing, research_of
 from cli.summary import Mark, counted
-from cli.trail_forms import FIELDS, as_csv, as_spreadsheet
+from cli.trail_forms import FIELDS, as_csv, as_spreadsheet, line_in
 from node.access_log.lines import LogMismatchError
 
 # --- The exported file ------------------------------------------------------------------------------------------------
@@ -153,7 +153,7 @@ class ExportedFile:
 
     def write_consents(self, lines: list[Json]) -> None:
         """Write every consent and exclusion that the trail names, as the ledger has it now."""
-        made = [line["consent"] for line in lines if line["action"] in ("grant", "exclude") and line["consent"]]
+        made = [line.consent for line in map(line_in, lines) if line.action in ("grant", "exclude") and line.consent]
         paths = [f"/v1/consents/{quote(consent)}" for consent in dict.fromkeys(made)]
         self._write_json("consents.json", [self._session.node.get(path, Json) for path in paths])
         resources = [{"resource": self._session.node.get(f"{path}/fhir", Json)} for path in paths]
@@ -176,11 +176,11 @@ class ExportedFile:
 
     def write_records(self) -> list[Json]:
         """Fetch every missing record; return what is known of each, and the reason if it is still missing."""
-        made = [line for line in self._lines() if line["action"] in ("add-record", "amend-record")]
-        added = {line["record"]: line for line in made if line["record"]}
+        made = [line for line in map(line_in, self._lines()) if line.action in ("add-record", "amend-record")]
+        added = {line.record: line for line in made if line.record}
         records = ExportedRecords(self._folder)
         missing = [
-            WantedRecord(record, line["custodian"])
+            WantedRecord(record, line.custodian or "")
             for record, line in added.items()
             if not self._is_here(records.known.get(record))
         ]
@@ -191,7 +191,7 @@ class ExportedFile:
             for count, (record, came) in enumerate(
                 write_record(folder, reads.read(missing)), len(added) - len(missing) + 1
             ):
-                registered = {"transaction": added[record]["transaction"], "registered": added[record]["transaction"]}
+                registered = {"transaction": added[record].transaction, "registered": added[record].transaction}
                 name = {"file": f"records/{came['file']}"} if came["file"] else {}
                 records.add(shown[record] | registered | came | name)
                 progress.tell(count, len(added))
@@ -274,7 +274,7 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     """
     key = session.only_key(who)
     did = find_did(session, patient) if patient else encode_did(key.did)
-    if part_of(session.node.get(f"/v1/people/{quote(did)}", Json), "kind", str) != "patient":
+    if person_of(session, did).kind != "patient":
         raise usage_error(
             f"{patient or key.name} is not a patient, and has no file", "--as PATIENT, or --patient PATIENT"
         )

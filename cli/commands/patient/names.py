@@ -145,7 +145,8 @@ def forget(session: Session, number: str, who: str | None, access_log: bool, yes
     numbers = printable(", ".join(done.numbers))
     removed = [f"name, birth date and address under {numbers}"] if numbers else []
     removed += ["the e-mail address"] if done.mail else []
-    return Answer(fields, f"removed {', and '.join(removed)}", _lasting(done, fields))
+    what = ", and ".join(removed)
+    return Answer(fields, f"removed {what}", _lasting(done, fields)).said(f"Removed {what}.")
 
 
 def _lasting(done: ForgottenName | ForgottenIds, fields: Json) -> str:
@@ -414,4 +415,11 @@ def show_number(session: Session, number: str) -> Answer:
     trace, fields = ask(session, NUMBER_HISTORY, OneNumber(number))
     rows = [[each.time, each.from_, each.to, each.by, each.reason] for each in trace.moves]
     moves = table(["TIME", "FROM", "TO", "BY", "REASON"], rows, "it was never moved")
-    return Answer(fields, f"{facts([('patient', trace.patient)])}\n\n{moves}")
+    shown = session.wallet.shown
+    brief = [[each.time, shown(each.from_), shown(each.to), each.by, each.reason] for each in trace.moves]
+    return Answer(fields, f"{facts([('patient', trace.patient)])}\n\n{moves}").said(
+        f"{trace.number} belongs to {shown(trace.patient)}.",
+        trace.patient,
+        body=table(["MOVED", "FROM", "TO", "BY", "REASON"], brief, moves),
+        mark=None,
+    )

@@ -14,7 +14,7 @@ from caretrace.answers.ledger import MemberSignature
 from caretrace.answers.people import Person
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import Json, as_answer, from_hex
-from caretrace.client.lookup import ask, find_acting, find_did
+from caretrace.client.lookup import ask, current_members, find_acting, find_did, person_of
 from caretrace.client.people import opened_links, registration_call
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import make_body, read_draft, send
@@ -49,7 +49,7 @@ from cli.command import Answer, Noun
 from cli.commands.patient import unclaimed
 from cli.commands.patient.recover import shared_hospital_note
 from cli.layout import facts, table
-from cli.lookup import current_members, person_of, with_names, with_what_stays
+from cli.lookup import with_names, with_what_stays
 from cli.options import FILE, any_case, concerned, reading, restricting, signing, writing
 from cli.summary import Summary
 from cli.times import END

@@ -9,7 +9,7 @@ import msgspec
 from caretrace.answers.people import Recovery
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, from_hex
-from caretrace.client.lookup import find_did
+from caretrace.client.lookup import find_did, person_of
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
@@ -30,7 +30,7 @@ from caretrace.protocol.people import (
 from cli.command import Answer, Noun
 from cli.commands.key import give_key
 from cli.layout import facts, table
-from cli.lookup import person_of, with_names
+from cli.lookup import with_names
 from cli.options import concerned, reading, restricting, signing, writing
 from cli.writing import AnswerFields, write
 

@@ -13,7 +13,7 @@ from caretrace.answers.ledger import MemberSignature
 from caretrace.answers.patient_names import FileRegistration, PatientFile, PatientMatches
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import Json, as_answer, from_hex
-from caretrace.client.lookup import ask, find_did
+from caretrace.client.lookup import ask, find_did, member_named, person_of
 from caretrace.client.sending import make_body, read_draft, send, write_draft
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -32,7 +32,6 @@ from caretrace.protocol.transaction import LIFETIME_S_MAX, sign_body
 from cli.command import Answer, Verb
 from cli.commands.key import give_key
 from cli.layout import facts, printable, table
-from cli.lookup import member_named, person_of
 from cli.options import FILE, any_case, reading, signing, user_name
 from cli.summary import Summary
 from cli.writing import answer, confirm_second, write

@@ -32,7 +32,7 @@ from caretrace.answers.record import (
 )
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, as_answer, from_hex, part_of
-from caretrace.client.lookup import ask, entries_of, fetch_state_receipt, find_did, find_dids, find_id
+from caretrace.client.lookup import ask, entries_of, fetch_state_receipt, find_did, find_dids, find_id, member_named
 from caretrace.client.provisions import category, sensitivity
 from caretrace.client.records import Deposited, deposit, follow_move, registered, upload
 from caretrace.client.sending import seal_text
@@ -84,7 +84,7 @@ from cli.command import Answer, Noun
 from cli.commands.record.options import adding_again, again_query
 from cli.consent_text import category_words
 from cli.layout import facts, in_local_time, is_brief, printable, short, table
-from cli.lookup import actor, member_named, whom_to_ask
+from cli.lookup import actor, whom_to_ask
 from cli.options import FILE, INPUT, concerned, deciding, reading, signing, writing
 from cli.progress import Progress
 from cli.summary import Mark, Summary, counted, listed, size, when

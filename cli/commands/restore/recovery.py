@@ -15,8 +15,10 @@ from typing import NamedTuple
 import click
 import msgspec
 
+from caretrace.answers.ledger import VaultReport
+from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json, Node, part_of
+from caretrace.client.http import Json, Node, as_answer, part_of
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from cli.commands.status import LOSSES
@@ -89,13 +91,14 @@ def recover(home: Home, begun: Begun, own: bytes | None, key: Path, of_key: byte
     with _running(home, own) as node:
         report = _run(home, ("vault", "verify", "--fetch"), {})
         time.sleep(_SETTLE_S)
-        status = node.get("/v1/status", Json)
-    lost = {str(each.get("record")): str(each.get("why")) for each in part_of(report, "damaged", list[Json])}
-    for duty in part_of(status, "duties", list[Json]) if "duties" in status else ():
-        if duty.get("kind") in {*LOSSES, "closed_in_doubt"} - {"records_missing"}:
-            lost[str(duty.get("what"))] = str(duty.get("do"))
+        status = node.get("/v1/status", Status)
+    checked = as_answer(report, VaultReport)
+    lost = {each.record: each.why for each in checked.damaged}
+    for duty in status.duties or ():
+        if duty.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing"}:
+            lost[duty.what] = duty.do
     _note_file(home).unlink()
-    return Recovered(part_of(report, "restored", list[str]), begun.missing | lost)
+    return Recovered(checked.restored, begun.missing | lost)
 
 
 def _say(words: str) -> None:
@@ -152,14 +155,14 @@ def _running(home: Home, passphrase: bytes | None) -> Iterator[Node]:
         node = Node(config.name, home.socket(config), REACH_S)
         progress, deadline, why = None, 0.0, "it does not answer"
         while process.poll() is None:
-            status: Json = {}
+            status: Status | None = None
             with suppress(CareTraceError):
-                status = node.get("/v1/status", Json)
-                why = "; ".join(status.get("why_not", ()))
+                status = node.get("/v1/status", Status)
+                why = "; ".join(status.why_not or ())
             if status and _is_level(status):
                 yield node
                 return
-            if progress != (progress := (status.get("height"), why)):
+            if progress != (progress := (status and status.height, why)):
                 deadline = time.monotonic() + REACH_S
             if time.monotonic() > deadline:
                 hint = "see docs/operating/repair.md, Restore a backup; then run this command again"
@@ -170,8 +173,8 @@ def _running(home: Home, passphrase: bytes | None) -> Iterator[Node]:
         raise CareTraceError("node.not_running", f"the node has ended; {log} says why", exit_code=Exit.UNREACHABLE)
 
 
-def _is_level(status: Json) -> bool:
+def _is_level(status: Status) -> bool:
     """Tell whether a node reaches a quorum, and has as many blocks as most of its peers."""
-    heights = sorted(peer["height"] for peer in status["peers"] if peer["connected"] and peer["height"] is not None)
-    has_quorum = status["quorum"]["have"] >= status["quorum"]["need"]
-    return bool(has_quorum and heights and status["height"] >= heights[(len(heights) - 1) // 2])
+    heights = sorted(peer.height for peer in status.peers if peer.connected and peer.height is not None)
+    has_quorum = status.quorum.have >= status.quorum.need
+    return bool(has_quorum and heights and status.height >= heights[(len(heights) - 1) // 2])

@@ -96,7 +96,7 @@ def restore(
     if missing:
         mend = f"caretrace vault verify --backup {shlex.quote(str(folder / 'vault'))} {home_option(place.path)}"
         words += f"\nThen look for the missing records in the ciphertext of older backups: {mend}"
-    return answer_with_damage(fields, missing | restored.missing_files, words)
+    return answer_with_damage("The home is restored.", fields, missing | restored.missing_files, words)
 
 
 def _restore_home(backups: Backups, name: str, identities: Sequence[Identity], home: Home) -> RestoredHome:
@@ -133,7 +133,12 @@ def _recover(
         "patients' names and numbers, new keys of labels and of staff, and goods that have arrived.\n"
         f"The node has new keys, and is stopped. Start it, and make a backup: {start}"
     )
-    return answer_with_damage(fields | {"fetched": len(fetched), "next": {"start": start}}, lost, words)
+    return answer_with_damage(
+        "The node is restored, with new keys.",
+        fields | {"fetched": len(fetched), "next": {"start": start}},
+        lost,
+        words,
+    )
 
 
 def _restore_file(backups: Backups, newest: str, identities: Sequence[Identity], home: Home, name: str) -> Answer:
@@ -146,4 +151,4 @@ def _restore_file(backups: Backups, newest: str, identities: Sequence[Identity],
     words = f"{name} lacks what came after that backup. Start the node, and type: caretrace health"
     if aside:
         words += f"\nThe file that was there is now {aside}. It may have personal data: remove it soon."
-    return answer_with_damage(fields, missing, words)
+    return answer_with_damage("The file is restored.", fields, missing, words)

@@ -17,7 +17,7 @@ import msgspec
 from caretrace.answers.study import Participation, Study, StudyResult
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import Json, as_answer, from_hex, part_of
-from caretrace.client.lookup import ask, entries_of, find_did, find_id
+from caretrace.client.lookup import ask, entries_of, find_did, find_id, person_of
 from caretrace.client.provisions import category
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
@@ -66,7 +66,6 @@ from caretrace.protocol.study import (
 from cli.command import Answer, Noun
 from cli.commands.study.terms import duo_options, duo_term, mondo_term
 from cli.layout import facts, short, table
-from cli.lookup import person_of
 from cli.options import FILE, OnePerson, concerned, reading, restricting, signing, writing
 from cli.sealed_research import (
     closed_note,

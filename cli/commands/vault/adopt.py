@@ -85,7 +85,7 @@ def adopt(
         missing["all ciphertext"] = f"it is in {adopted.bucket}, not in the backup"
         words += "\nCopy the objects of that bucket to a folder, and add to the check: --backup FOLDER"
     fields = {"backup": chosen, "member": adopted.member, "successor": config.name, "ciphertexts": adopted.blobs}
-    return answer_with_damage(fields, missing, words)
+    return answer_with_damage(f"The backup of {adopted.member} waits for the node.", fields, missing, words)
 
 
 def _vault_of(home: Home, config: Config) -> Vault:
