@@ -74,7 +74,7 @@ _MOUNT_IT = (
 )
 _REPAIR_DISK = "make a backup now, then repair the disk: docs/operating/repair.md, A disk that takes no writes"
 _ADVICE = {
-    "another machine uses": "if that machine is not yours, the key is stolen: docs/operating/repair.md, Two machines "
+    "another machine uses": "if that machine is not yours, the key is stolen: docs/operating/keys.md, Two machines "
     "with one key",
     "takes no writes": _REPAIR_DISK,
     "needs a new node key": f"{_REKEY}, then restart it",
@@ -274,7 +274,7 @@ def _object_store(home: Home, settings: BucketSettings) -> Finding:
     try:
         vaults.open_bucket(home, settings, os.environ).check()
     except ConfigError as error:
-        return Finding("vault", "bad", str(error), "see docs/operating/back-up.md, Where records rest")
+        return Finding("vault", "bad", str(error), "see docs/operating/storage.md, Where records rest")
     except vaults.VaultError as error:
         return Finding("vault", "bad", f"{settings.url}: {error}", "ask its operator; the ledger continues without it")
     return Finding("vault", "good", f"{settings.url} answers")

@@ -18,7 +18,7 @@ from tests.support.typed_pages import Reader, commands_of
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 FOLDER = ROOT / "docs" / "operating"
-PAGES = ("install.md", "found-and-join.md", "back-up.md", "monitor.md", "upgrade.md", "repair.md")
+PAGES = ("install.md", "found-and-join.md", "back-up.md", "monitor.md", "upgrade.md", "restore.md", "keys.md")
 FOUNDERS = ("north", "east", "south", "west")
 HOSPITALS = (*FOUNDERS, "harbour")
 # A comment says who types a command; without one it is north.
@@ -104,6 +104,8 @@ def test_every_page_is_typed_or_needs_another_system() -> None:
     # A provider of logins, an EHR, a mail server, systemd's journal, a proxy, a load balancer.
     needing = {"logins.md", "access-log.md", "source.md", "patients-without-a-key.md", "mail.md"}
     needing |= {"security-events.md", "network.md", "data-centre.md", "standby.md"}
+    # A fault, or a bucket.
+    needing |= {"repair.md", "reopen.md", "storage.md"}
     typed = {*PAGES, "officers.md", "go-live.md"}
 
     assert {path.name for path in FOLDER.iterdir()} == typed | needing

@@ -165,7 +165,7 @@ def _running(home: Home, passphrase: bytes | None) -> Iterator[Node]:
             if progress != (progress := (status and status.height, why)):
                 deadline = time.monotonic() + REACH_S
             if time.monotonic() > deadline:
-                hint = "see docs/operating/repair.md, Restore a backup; then run this command again"
+                hint = "see docs/operating/restore.md; then run this command again"
                 raise CareTraceError("node.behind", why, hint=hint, exit_code=Exit.UNREACHABLE)
             time.sleep(_LOOK_S)
         if ending := last_ending(home):
