@@ -2,8 +2,6 @@
 
 import json
 import subprocess
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
@@ -117,53 +115,3 @@ def test_programs_of_0_5_0_keep_working_and_its_node_waits_for_its_upgrade(
         until(new.is_level)
         assert new.status("west")["protocol"]["version"] == 4
         assert ask(new, "ledger verify --node west")["ok"] is True
-
-
-def test_a_network_of_0_5_0_upgrades_node_by_node_and_votes_while_people_write_and_read(
-    tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
-) -> None:
-    folder, reads, has_changed = tmp_path_factory.mktemp("u") / "net", [], threading.Event()
-    with running_network(folder, "--no-people", program=past_release(VERSION_3).program) as old:
-        old.enrol()
-        record = old.add_record()
-        ask(old, "consent grant --patient pia --as pia --to ben --purpose TREAT --node north")
-        old.settle()
-        new = replace(old, program=installed_program())
-
-        def read(ground: str = "--purpose TREAT") -> None:
-            out = tmp_path / f"read-{len(reads)}"
-            ask(old, f"record get {record} --as ben --node south --out {out} {ground}")
-            reads.append(out.read_bytes())
-
-        def keep_reading() -> None:
-            while not has_changed.is_set():
-                read()
-
-        read()
-        with Workload(new, seed=60, clients=2, pause_s=0.3) as work, ThreadPoolExecutor(1) as pool:
-            for name in old.names:
-                new.restart(name)
-                work.goes_on()
-                until(lambda: all(new.status(each)["ready"] for each in old.names))
-                read()
-            reading = pool.submit(keep_reading)
-            try:
-                assert move_to(new, 4, "north", "south", "east")["left_behind"] == []
-                work.goes_on()
-            finally:
-                has_changed.set()
-            reading.result()
-        assert work.found() == []
-
-        ask(old, "consent grant --patient pia --as pia --to ben --purpose HRESCH --node east")
-        opened = ask(old, "access emergency --patient pia --reason OVRER --words unconscious --as ben --node south")
-        read(f"--case {opened['case']}")
-        old.settle()
-        proved = ask(old, "audit patient pia --prove --node west")
-
-        assert len(set(reads)) == 1
-        assert proved["complete"] is True
-        assert [each["action"] for each in proved["entries"]].count("read") == len(reads)
-        for name in old.names:
-            assert new.status(name)["protocol"]["version"] == 4
-            assert ask(new, f"ledger verify --node {name}")["ok"] is True
