@@ -7,19 +7,68 @@ import msgspec
 from caretrace.answers.product import RecallNotice
 from caretrace.keys.did import parse_did
 from caretrace.protocol.codec import tagged_digest
+from caretrace.protocol.emergency import EmergencyReviewed
 from caretrace.protocol.product import LotRecalled, UnitDispensed, UnusableDispensed
+from node.contracts.emergency import CASE_COUNTS, CASES, load_case_place
+from node.contracts.entries import MEMBERS
 from node.member.context import MemberContext
-from node.member.followers import CommittedBlock, SingleJob
+from node.member.followers import CommittedBlock, Follower, SingleJob
 from node.member.threads import in_thread
 from node.messages.store import Details, Message, MessageStore
+from node.views.rendering import show_time_ms
 
 ListRecalls = Callable[[], Sequence[RecallNotice]]
+# An older verdict is no news. The patient still sees it on the emergency's card.
+_VERDICT_NEWS_MS = 30 * 86_400_000
 
 
 def notice(kind: str, details: Details, time_ms: int, *subject: object) -> Message:
     """Return a notice. Two of the same kind and ``subject`` are the same one."""
     digest = tagged_digest(b"CARETRACE/notice/1", msgspec.json.encode((kind, *subject)))
     return Message(id=digest[:16], kind=kind, time_ms=time_ms, details=details)
+
+
+class VerdictNotices(Follower[bytes]):
+    """Tells a patient that this member has found an emergency not justified. A key is the emergency."""
+
+    name = "verdict_notices"
+    needs_current_ledger = True
+
+    def __init__(self, context: MemberContext, store: MessageStore) -> None:
+        """Write the notices into ``store``."""
+        super().__init__(context)
+        self._store = store
+
+    def keys_in(self, block: CommittedBlock) -> list[bytes]:
+        """Return the emergencies that the block reviews."""
+        return [event.case for _, event in block.events("access.review") if isinstance(event, EmergencyReviewed)]
+
+    async def keys_due(self) -> list[bytes]:
+        """Return the emergencies whose verdict is still news."""
+        return await in_thread(self._with_news, reads_only=True)
+
+    def _with_news(self) -> list[bytes]:
+        state = self._context.state
+        if (member := MEMBERS.get(state, self._context.member)) is None:
+            return []
+        key = member.organisation_key
+        cases = (load_case_place(state, key, number) for number in range(CASE_COUNTS.get(state, key)))
+        return [case for case in cases if self._news(case)]
+
+    def _news(self, case: bytes) -> tuple[bytes, Message] | None:
+        """Return the patient and the notice, if this member owes one."""
+        context, entry = self._context, CASES.get(self._context.state, case)
+        if entry is None or (entry.verdict, entry.reviewer) != ("unjustified", context.member):
+            return None
+        if (entry.reviewed_ms or 0) < context.wall_ms() - _VERDICT_NEWS_MS:
+            return None
+        return entry.patient, notice("unjustified", Details(time=show_time_ms(entry.time_ms)), context.wall_ms(), case)
+
+    async def work(self, keys: Sequence[bytes]) -> list[bytes]:
+        """Write the missing notices."""
+        for patient, message in filter(None, map(self._news, keys)):
+            await self._store.add(patient, message)
+        return []
 
 
 class RecallNotices(SingleJob):

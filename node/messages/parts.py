@@ -4,7 +4,7 @@ from node.mail.mailer import Subscriptions
 from node.member.context import MemberContext
 from node.messages.announcements import Announcements
 from node.messages.exchange import MessageExchange
-from node.messages.notices import ListRecalls, RecallNotices, notice
+from node.messages.notices import ListRecalls, RecallNotices, VerdictNotices, notice
 from node.messages.store import Details, MessageStore
 from node.records.closures import Closures
 from node.records.guardian_limits import GuardianLimits
@@ -34,6 +34,7 @@ class Messages:
         self.exchange = MessageExchange(context, self.store)
         self.announcements = Announcements(context, data_keys, self.store, mail.announce_message)
         self.recall_notices = RecallNotices(context, self.store, list_recalls)
+        self.verdict_notices = VerdictNotices(context, self.store)
         self.answering = (self.exchange, self.announcements)
 
     async def tell_of_namesake(self, patient: bytes, member: str) -> None:

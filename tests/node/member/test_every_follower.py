@@ -12,6 +12,7 @@ import pytest
 
 import node.runtime.process  # noqa: F401 - loads all followers
 from caretrace.keys.encryption import Same, make_link
+from caretrace.protocol.emergency import OpenEmergency, ReviewCase
 from caretrace.protocol.people import ChooseMember, LinkIdentity
 from caretrace.protocol.product import lot_id
 from caretrace.protocol.record import RequestErasure
@@ -355,6 +356,15 @@ async def recall_notices(world, trial):
     await trial.node.trade.counter.dispense(Pack(GTIN, "1"), PIA.key)
     await trial.node.trade.counter.recall(GTIN, LOT, [], 1)
     return lambda: (trial.node.data_keys.rows("messages").get(PIA.key) or b"").count(b"recall")
+
+
+@case(Hospitals)
+async def verdict_notices(world, trial):
+    await trial.begin(world.north, lambda node: [node.messages.verdict_notices])
+    for verdict in ("justified", "unjustified"):
+        opened = world.chain.do("access.emergency", OpenEmergency(PIA.key, "OVRER", (), ()), [BEN], "south")
+        world.chain.do("access.review", ReviewCase(opened.events[0].case, verdict), [service("north")], "north")
+    return lambda: (trial.node.data_keys.rows("messages").get(PIA.key) or b"").count(b"unjustified")
 
 
 @case(hospitals)
