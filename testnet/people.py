@@ -26,6 +26,9 @@ _RESOURCES = frozenset({"Patient", "Practitioner", "Condition", "MedicationReque
 _EARLIER = "4548-4"  # LOINC: haemoglobin A1c.
 _EARLIER_VALUES = (("2024-12-03", 8.9), ("2025-04-08", 8.4), ("2025-09-02", 8.0))
 _RESULTS = frozenset({_EARLIER, "2345-7", "2160-0", "2093-3", "9318-7", "85354-9", "29463-7"})
+# The bundle states no doses and no ranges, without which the chart can say little.
+_DOSES = {"hydrochlorothiazide": (25, 1), "losartan": (50, 1), "metformin": (500, 2)}  # mg, and how often a day.
+_RANGES = {_EARLIER: (4, 5.6), "2345-7": (70, 140), "2160-0": (0.5, 1.1), "2093-3": (0, 200), "9318-7": (0, 30)}
 
 
 def wallet_of(cluster: Cluster) -> Path:
@@ -104,8 +107,24 @@ def _few_records(bundle: dict[str, Any]) -> dict[str, Any]:
         if entry["resource"]["resourceType"] == "Patient":
             # With its own number, no other patient could have this file: a hospital gives each number to one patient.
             entry["resource"]["identifier"] = [{"system": NUMBER_SYSTEM, "value": PATIENT_NUMBER}]
+        _complete(entry["resource"])
     measured = next(entry for entry in taken if _EARLIER in _codes(entry["resource"]))
     return {**bundle, "entry": taken + [_earlier(measured, *values) for values in _EARLIER_VALUES]}
+
+
+def _complete(resource: dict[str, Any]) -> None:
+    """Give a prescription its dose, and a result its usual range."""
+    if medicine := resource.get("medicationCodeableConcept"):
+        name = medicine["coding"][0].pop("display").split()[0]
+        dose, daily = _DOSES[name]
+        medicine["text"] = f"{name.title()} {dose} mg tablet"
+        timing = {"repeat": {"frequency": daily, "period": 1, "periodUnit": "d"}}
+        amount = {"doseQuantity": {"value": dose, "unit": "mg"}}
+        resource["dosageInstruction"] = [{"timing": timing, "doseAndRate": [amount]}]
+    if quantity := resource.get("valueQuantity"):
+        for code in _codes(resource) & _RANGES.keys():
+            low, high = (quantity | {"value": value} for value in _RANGES[code])
+            resource["referenceRange"] = [{"low": low, "high": high}]
 
 
 def _codes(resource: dict[str, Any]) -> set[str]:
