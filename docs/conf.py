@@ -15,7 +15,6 @@ CONTENTS = {
         "docs/operating/go-live",
         "docs/operating",
         "docs/upgrading",
-        "Practise backup and restore <docs/guide/operator>",
         "Merge two hospitals <docs/guide/merger>",
     ],
     "Guides for integrators": ["Connect an EHR by FHIR <docs/guide/integrator>", "docs/filing", "docs/library"],
@@ -26,7 +25,8 @@ CONTENTS = {
         "Privacy officers <docs/guide/privacy-officer>",
         "Auditors and regulators <docs/guide/auditor>",
         "Researchers <docs/guide/researcher>",
-        "Manufacturers and pharmacies <docs/guide/products>",
+        "Pharmacists <docs/guide/pharmacy>",
+        "Track medicines and devices <docs/guide/products>",
     ],
     "Reference": ["docs/reference/README", "docs/cli", "docs/http", "docs/spec/README", "docs/law", "CHANGELOG"],
     "Design": [

@@ -57,7 +57,11 @@ class Sample(Struct, kw_only=True):
 
 
 class NetworkEvent(Struct, kw_only=True):
-    """A failure, a change of leader, or a vote. docs/http.md lists the kinds. ``height`` is that of its block."""
+    """A failure, a change of leader, or a vote. ``height`` is that of its block.
+
+    Its ``kind`` is ``lost``, ``back``, ``quorum_lost``, ``quorum_back``, ``leader``, ``proposed``, ``voted_for``,
+    ``voted_against``, ``two_votes``, or a proposal's end: ``accepted``, ``rejected``, ``expired``, ``overtaken``.
+    """
 
     time_ms: int
     kind: str

@@ -205,7 +205,10 @@ class Consents:
         body=JSON.of(Check),
     )
     async def check(self, request: Request) -> ReadCheck | ReadsCheck:
-        """Whether this would be permitted now; for the patient, also by which provision and why."""
+        """Whether this would be permitted now; for the patient, also by which provision and why.
+
+        A holder of the record also checks its other categories, labels and days. It takes up to 512 ``records``.
+        """
         asked = decode_json(await request.body(), Check)
         if asked.records or asked.case or not asked.record:
             return await self._check_reads(asked)
@@ -332,6 +335,8 @@ class LabelRules:
         """The tag of a sensitivity under the patient's label key. ``/v1/label-rules`` covers all hospitals' keys.
 
         ``not_covered`` are the members whose labels cannot be compared with this tag.
+        A grant with it opens none of their records. A consent must also name the labels that this one includes. A
+        hospital from which the patient hides a topic refuses, unless a delegate is there.
         """
         # Attack: a delegate asks for the tags of each label, and compares them with those of a hidden record.
         refuse_excluded(request, self._services, person(patient, "patient"))

@@ -131,6 +131,7 @@ class Emergencies:
         """An emergency of the last hour that was refused for want of a second hospital: who asks about whom, and why.
 
         The physician reads its number to a clinician elsewhere, who may then agree.
+        The number is the first 12 characters of the refused transaction.
         """
         digits = re.sub(r"[\s.-]", "", number.lower().translate(_MISHEARD))
         # Attack: somebody tries short numbers, and learns who has emergencies.

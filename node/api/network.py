@@ -44,5 +44,8 @@ class NetworkWatch:
 
     @route("GET /v1/last-hour", reveals=Reveals.NETWORK)
     async def last_hour(self) -> LastHour:
-        """Calls, times to commit, lag, failures, changes of leader and votes, as this node has seen them."""
+        """Calls, times to commit, lag, failures, changes of leader and votes, as this node has seen them.
+
+        It has a sample of each 10 s, and the newest 100 events.
+        """
         return self._services.last_hour()

@@ -112,6 +112,7 @@ class PatientNumberRoutes:
 
         The optional body has the file's Patient resources in ``people``. Their names and birth dates are compared too.
         The answer lists as ``ignored`` the placeholders, and the numbers of systems that identify nobody here.
+        Its ``standing`` is ``known``, ``first`` or ``unfamiliar``.
         """
         did, numbers = person(patient, "patient"), self._services.patient_numbers
         stated = await read_body(request, PeopleOfFile)
@@ -411,6 +412,7 @@ class PatientNameRoutes:
         """Find patients by the hospital's number, or by name and birth date. Each search is noted.
 
         In an emergency, a clinician asks all hospitals with ``everywhere``. ``unanswered`` names the silent ones.
+        It finds at most 10.
         """
         search, asked = await read_body(request, NameSearch), request.scope.get("asked")
         who = self._clinician(asked) if asked else cause_of(self._services, request, search.by or "operator", "").by

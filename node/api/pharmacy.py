@@ -170,6 +170,7 @@ class PharmacyCounter:
         """Give a pack out, to ``patient`` or else to the ward "Counter". The answer is that of a new scan.
 
         With ``unchecked``, a node that is cut off notes the pack, and reports it later.
+        Without a serial number, each request takes one more pack of the lot. A token must be for the pages' client.
         """
         wish, pharmacist = decode_json(await request.body(), CounterPack), _pharmacist(request)
         patient = None if wish.patient is None else self._patient(wish.patient)

@@ -107,7 +107,10 @@ class Products:
         status=202,
     )
     async def act(self, request: Request, act: InPath) -> SubmittedActs:
-        """Carry out a product act in this member's name. The answer has the submitted calls."""
+        """Carry out a product act in this member's name. The answer has the submitted calls.
+
+        An implant with ``serial_unknown``, and its ``take-back``, have none.
+        """
         form = FORMS.get(act)
         if form is None:
             raise ProblemError(404, "http.no_such_path", f"one of {', '.join(FORMS)}", field="act")
@@ -216,6 +219,7 @@ class Products:
         ``text`` is the scanner's output, or the text that is printed beside the code.
 
         If the scanner has changed it, the ledger helps to read it, and ``fault`` names the wrong scanner setting.
+        Unless that is ``scan.separators``, verify the pack with ``guessed=true``.
         """
         elements, fault = await trying(self._barcodes.read(text))
         shown = Barcode(

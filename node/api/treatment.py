@@ -58,7 +58,10 @@ class Treatments:
         view=filtered("patient"),
     )
     async def treatments(self, request: Request, patient: QueryDid) -> answers.Treatments:
-        """A patient's treatments that permit reads now or later. `is_ground` says whether the network has this rule."""
+        """A patient's treatments that permit reads now or later. `is_ground` says whether the network has this rule.
+
+        Another hospital's staff and programs see only its own, and no exclusion.
+        """
         state, viewer = self._services.ledger.state, viewer_of(request)
         shown = list_treatments(state, self._patient(patient), self._now_s, viewer.member if viewer else None)
         return answers.Treatments(is_ground=TREATMENT_GROUND.get(state) is not None, treatments=shown)

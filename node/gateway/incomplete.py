@@ -1,4 +1,4 @@
-"""Collects what a search lacks, and writes it into the Bundle (docs/guide/integrator.md, Incomplete results)."""
+"""Collects what a search lacks, and writes it into the Bundle (docs/spec/gateway.md, Incomplete results)."""
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field

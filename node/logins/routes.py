@@ -228,7 +228,10 @@ class OwnRoutes:
 
     @route(f"POST {GATEWAY_REPORT}", reveals=Reveals.NOTHING, certified=True, body=JSON.of(GatewayReport))
     async def gateway_report(self, request: Request) -> Confirmation:
-        """Note that a gateway runs, and when its certificates end."""
+        """Note that a gateway runs, and when its certificates end.
+
+        A gateway sends this every ten seconds, without a token.
+        """
         self._logins.on_report(decode_json(await request.body(), GatewayReport))
         return Confirmation()
 
@@ -277,13 +280,16 @@ class OwnRoutes:
 
     @route(f"POST {KEYS}", reveals=Reveals.CONTENT, staff=_READER, body=JSON.of(Accesses))
     async def keys(self, request: Request) -> Keys:
-        """Request permitted records from their custodians, and return the decrypted keys."""
+        """Request permitted records from their custodians, and return the decrypted keys.
+
+        For a permit of another token, the node requests a new one.
+        """
         asked = decode_json(await request.body(), Accesses)
         return await self._logins.reads.keys(await self._reader(request), asked.accesses)
 
     @route(f"POST {READINGS}", reveals=Reveals.CONTENT, staff=_READER, body=JSON.of(ReadingRequest))
     async def readings(self, request: Request, confirm: bool = False) -> Readings:
-        """Read records: return permits, keys and contents together."""
+        """Read records: return permits, keys and contents together. The contents have at most 1 MiB together."""
         asked = decode_json(await request.body(), ReadingRequest)
         found = await self._logins.joint_reads.read(await self._reader(request), asked, confirms=confirm)
         refused = tuple(map(_refused, found.refused))
@@ -309,20 +315,23 @@ class OwnRoutes:
 
     @route(f"POST {RECEIVED}", reveals=Reveals.NOTHING, staff=_READER, body=JSON.of(Accesses))
     async def received(self, request: Request, wait: bool = True) -> Confirmation:
-        """Confirm on the ledger that the content was received."""
+        """Confirm on the ledger that the content was received.
+
+        After ``tx.not_committed`` or ``node.not_ready``, the node signs it again until it is committed.
+        """
         asked = decode_json(await request.body(), Accesses)
         await self._logins.reads.receive(await self._reader(request), asked.accesses, waits=wait)
         return Confirmation()
 
     @route(f"POST {EMERGENCIES}", reveals=Reveals.RECORDS, staff=_READER, body=JSON.of(EmergencyRequest), status=201)
     async def emergencies(self, request: Request) -> Emergency:
-        """Open an emergency."""
+        """Open an emergency. It needs a login of the last five minutes. One that is open already is answered again."""
         asked = decode_json(await request.body(), EmergencyRequest)
         return await self._logins.emergencies.open(await self._reader(request), asked)
 
     @route(f"POST {VOUCHES}", reveals=Reveals.TRAIL, staff=_READER, body=JSON.of(VouchRequest), status=201)
     async def vouches(self, request: Request) -> Agreement:
-        """Agree to the emergency of a clinician at another hospital."""
+        """Agree to the emergency of a clinician at another hospital. It needs a login of the last five minutes."""
         asked = decode_json(await request.body(), VouchRequest)
         return await self._logins.emergencies.vouch(await self._reader(request), asked)
 

@@ -1,7 +1,7 @@
 """Decides what a delivered resource is to the records that a hospital has: the same, a correction, new, or unclear.
 
 Pure: no files, no network, no clock. ``decide`` is the only place that answers this question. The table in
-docs/filing.md has the rules in words.
+docs/spec/filing.md has the rules in words.
 """
 
 from collections import Counter, defaultdict

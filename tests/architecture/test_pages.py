@@ -80,6 +80,15 @@ def test_every_section_that_a_message_or_comment_names_is_a_heading_of_its_page(
     assert (len(named) > 20, missing) == (True, [])
 
 
+def test_every_button_and_page_that_a_guide_names_in_italics_is_in_the_web_pages() -> None:
+    words = "".join(path.read_text("utf-8") for path in (ROOT / "node" / "web" / "words").glob("*en.js"))
+    guides = "".join(CODE.sub("", page.read_text("utf-8")) for page in files(ROOT / "docs" / "guide"))
+    named = set(re.findall(r"(?<!\*)\*([A-Z][^*\n]+)\*(?!\*)", guides))
+
+    assert "Let somebody in" in named
+    assert sorted(name for name in named if f"'{name}" not in words.replace("\\'", "'")) == []
+
+
 def test_every_path_in_the_sources_that_a_page_names_exists() -> None:
     missing = [
         f"{shown(page)}: {path}"

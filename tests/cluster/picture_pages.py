@@ -1,54 +1,107 @@
-"""Takes the pictures of the web pages in the README: ``python -m tests.cluster.picture_pages``."""
+"""Takes the manual's pictures of the web pages: ``python -m tests.cluster.picture_pages``.
 
+The pages use the system's font. The pictures use Inter (Debian: fonts-inter), so that they look alike on any machine.
+"""
+
+import subprocess
+import sys
 from base64 import b64decode
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from tests.support.browser import Browser, browsing
+from tests.support.desk import add_person
 from tests.support.patience import until
 from tests.support.running_network import running_network
 from tests.support.source_tree import ROOT
-from tests.support.touring import link_of, open_tour, press_step
+from tests.support.touring import TourClient, link_of, open_tour, press_step
 
 FOLDER = ROOT / "docs" / "pictures"
-DESKTOP, PHONE = (1366, 768), (480, 945)
+PHONE = (390, 844)
+FONT = "Inter"
+ENTER = "\ue007"
 
 
 def main() -> None:
-    """Let the test people live their week, and picture the network, the patient's trail and her chart."""
+    """Let the test people live their week, and picture the pages of each role."""
+    if not subprocess.run(["fc-list", FONT], capture_output=True, check=True).stdout:
+        sys.exit(f"The font {FONT} is missing.")
     with (
         TemporaryDirectory(prefix="ct-") as folder,
-        running_network(Path(folder) / "net", has_people=True) as network,
+        running_network(Path(folder) / "net", "--protocol", "4", has_people=True) as network,
         browsing() as browser,
     ):
         browser.command("Emulation.setScrollbarsHidden", hidden=True)
-        browser.resize(*DESKTOP)
-        open_tour(browser, network.ask("testnet", "status")["tour"])
-        patient, physician = (link_of(browser, f"#door-{role}") for role in ("patient", "physician"))
+        browser.resize(1366, 768)
+        tour = network.ask("testnet", "status")["tour"]
+        open_tour(browser, tour)
+        roles = ("patient", "physician", "officer", "desk", "pharmacist")
+        doors = {role: link_of(browser, f"#door-{role}") for role in roles}
         for step in ("refusal", "consent", "read"):
             press_step(browser, step)
         browser.press("#show-network")
         until(network.is_level)
         browser.see("#blocks", browser.see("[data-event=served] a"))
-        take(browser, "network")
-
-        browser.resize(*PHONE)
-        browser.open(f"{patient}#seen")
-        checked = browser.see("#checked", "Checked")
-        assert "in part" not in checked, checked
-        take(browser, "trail")
-
-        browser.resize(*DESKTOP)
-        browser.open(physician)
-        browser.press("#open-summary")
-        browser.see("[data-section=results]", "Potassium")
-        take(browser, "chart")
+        take(browser, "network", 1366, 768)
+        as_patient(browser, doors["patient"])
+        as_physician(browser, doors["physician"])
+        as_staff(browser, doors, TourClient(tour).state()["packs"])
 
 
-def take(browser: Browser, name: str) -> None:
+def as_patient(browser: Browser, door: str) -> None:
+    browser.resize(*PHONE)
+    browser.open(door)
+    browser.see("[data-news=recall]")
+    take(browser, "home", *PHONE)
+    browser.press("nav a", "Activity")
+    checked = browser.see("#checked", "Checked")
+    assert "in part" not in checked, checked
+    take(browser, "trail", *PHONE)
+    browser.press("nav a", "Sharing")
+    browser.see("[data-consent]")
+    take(browser, "sharing", *PHONE)
+    browser.press("#let-in")
+    browser.press(".choice", "Dr Amira Haddad")
+    take(browser, "consent", *PHONE)
+    browser.press("nav a", "Sharing")
+    browser.press("#to-private")
+    browser.see("main", "Mental health")
+    take(browser, "private", *PHONE)
+
+
+def as_physician(browser: Browser, door: str) -> None:
+    browser.resize(1400, 700)
+    browser.open(door)
+    browser.press("#open-summary")
+    browser.see("[data-section=results]", "Potassium")
+    take(browser, "chart", 1400, 700)
+    browser.press("main a", "without consent")
+    browser.write("main textarea", "Found unconscious at home. I need her allergies and medicines.")
+    take(browser, "emergency", 1100, 880)
+
+
+def as_staff(browser: Browser, doors: dict[str, str], packs: dict[str, str]) -> None:
+    browser.open(doors["officer"])
+    browser.see("[data-task=employee]")
+    take(browser, "inbox", 1100, 545)
+    browser.press("[data-task=employee] a")
+    browser.see("main", "Bands are stays")
+    take(browser, "case", 1100, 645)
+    browser.open(doors["desk"])
+    add_person(browser, "Una Meyer", "9.2.1951", "4712")
+    take(browser, "desk", 1366, 640)
+    browser.open(doors["pharmacist"])
+    browser.write("#scan", packs["genuine"] + ENTER)
+    browser.see("main", "Genuine")
+    take(browser, "counter", 1100, 605)
+
+
+def take(browser: Browser, name: str, width: int, height: int) -> None:
     """Picture the first screen of a page, once it has finished its work."""
+    size = {"width": width, "height": height, "deviceScaleFactor": 1.5, "mobile": (width, height) == PHONE}
+    browser.command("Emulation.setDeviceMetricsOverride", **size)
     until(lambda: browser.run("return !document.querySelector('[aria-busy=true]')"))
-    browser.run("document.activeElement.blur(); scrollTo(0, 0)")
+    browser.run("document.body.style.fontFamily = arguments[0]; document.activeElement.blur(); scrollTo(0, 0)", FONT)
     (FOLDER / f"{name}.png").write_bytes(b64decode(browser.command("Page.captureScreenshot")["data"]))
 
 

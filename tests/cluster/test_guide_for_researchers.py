@@ -22,7 +22,7 @@ def reader(tmp_path_factory):
 
 
 def test_the_guide_leads_to_a_plot_and_a_withdrawal():
-    assert {"Export", "Plot", "As a patient"} <= PARTS.keys()
+    assert {"Export", "Plot", "When a patient withdraws"} <= PARTS.keys()
 
 
 @pytest.mark.parametrize("part", PARTS)
@@ -36,5 +36,5 @@ def test_every_command_does_in_its_order_what_the_guide_says(reader, part):
     if part == "Plot":
         assert (reader.folder / "hba1c.png").read_bytes().startswith(b"\x89PNG")
         assert "female,7." in (reader.folder / "means.csv").read_text()
-    if part == "As a patient":
+    if part == "When a patient withdraws":
         assert len((reader.folder / "data" / "withdrawn.csv").read_text().splitlines()) == 1 + 1

@@ -1,6 +1,9 @@
-"""What the guides tell their readers to type, typed in its order: one network, and for each guide people of its own."""
+"""What the guides tell their readers to type, typed in its order. Each guide has people of its own."""
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from functools import lru_cache
+from pathlib import Path
 
 import pytest
 
@@ -11,9 +14,23 @@ from tests.support.typed_pages import Reader, commands_of
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 FOLDER = ROOT / "docs" / "guide"
-# The operator's comes last: it gives a hospital new keys, and so begins an epoch that the others do not speak of.
-NAMES = {path.name for path in FOLDER.glob("*.md")} - {"README.md", "merger.md", "operator.md", "researcher.md"}
-GUIDES = [*sorted(NAMES), "operator.md"]
+STORIES = ROOT / "tests" / "cluster" / "typed_stories"
+"""Longer stories in the same form, with the commands that the guides leave to their help."""
+ON_NETWORKS = {
+    "--protocol 4": [
+        *(FOLDER / f"{name}.md" for name in ("auditor", "README", "privacy-officer", "products")),
+        ROOT / "docs" / "operating" / "access-log.md",
+    ],
+    "--gateway": [FOLDER / "integrator.md"],
+    # The operator's comes last: it gives a hospital new keys, and so begins an epoch that the others do not speak of.
+    "--protocol 3": sorted(STORIES.glob("*.md"), key=lambda page: (page.stem == "operator", page)),
+}
+PARTS = [
+    pytest.param(options, page, part, id=f"{page.parent.name}/{page.name}: {part}")
+    for options, pages in ON_NETWORKS.items()
+    for page in pages
+    for part in commands_of(page)
+]
 
 
 def reader_of(network: RunningNetwork, name: str) -> Reader:
@@ -26,33 +43,46 @@ def reader_of(network: RunningNetwork, name: str) -> Reader:
 
 def read(reader: Reader, commands: list[str]) -> None:
     for command in commands:
-        if command != "caretrace testnet up":
+        if not command.startswith("caretrace testnet up"):
             reader.type_in(command)
 
 
 @pytest.fixture(scope="module")
-def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    # A short name for the folder: the path of a Unix socket has 107 bytes.
-    folder = tmp_path_factory.mktemp("g")
-    (folder / "scripts").symlink_to(ROOT / "scripts")
-    with running_network(folder / "caretrace-testnet") as running:
-        yield running
+def network_with(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[str], RunningNetwork]]:
+    """Gives the network with some options. One runs at a time."""
+
+    @lru_cache(maxsize=1)
+    def start(options: str) -> RunningNetwork:
+        running.close()
+        # A short name for the folder: the path of a Unix socket has 107 bytes.
+        folder = tmp_path_factory.mktemp("g")
+        (folder / "scripts").symlink_to(ROOT / "scripts")
+        return running.enter_context(running_network(folder / "caretrace-testnet", *options.split()))
+
+    with ExitStack() as running:
+        yield start
 
 
 @pytest.fixture(scope="module")
-def readers() -> dict[str, Reader]:
+def readers() -> dict[Path, Reader]:
     """Who reads which guide; each goes on where the part before has ended."""
     return {}
 
 
 # A test for each part: on a busy machine a whole guide takes longer than any test may.
-@pytest.mark.parametrize(("name", "part"), [(name, part) for name in GUIDES for part in commands_of(FOLDER / name)])
+@pytest.mark.parametrize(("options", "page", "part"), PARTS)
 def test_every_command_of_a_guide_does_in_its_order_what_it_says(
-    network: RunningNetwork, readers: dict[str, Reader], name: str, part: str
+    network_with: Callable[[str], RunningNetwork], readers: dict[Path, Reader], options: str, page: Path, part: str
 ) -> None:
-    if name not in readers:
-        readers[name] = reader_of(network, name)
-        read(readers[name], commands_of(FOLDER / "README.md")["The cast"])
+    if page not in readers:
+        readers[page] = reader_of(network_with(options), page.name)
+        if "caretrace testnet up" not in page.read_text():
+            read(readers[page], commands_of(FOLDER / "README.md")["The cast"])
 
-    # Each command is held to what the guide says of it.
-    read(readers[name], commands_of(FOLDER / name)[part])
+    read(readers[page], commands_of(page)[part])
+
+
+def test_every_guide_with_commands_is_typed() -> None:
+    elsewhere = {FOLDER / "merger.md", FOLDER / "researcher.md"}
+
+    assert {page for page in FOLDER.glob("*.md") if commands_of(page)} <= elsewhere.union(*ON_NETWORKS.values())
