@@ -6,6 +6,7 @@ from inspect import cleandoc
 from typing import Any
 from unittest.mock import MagicMock
 
+from caretrace.protocol.refusals import AT_THE_NODE
 from node.api.app import create_app
 from node.logins.routes import create_own_app
 
@@ -56,7 +57,9 @@ def paragraphs() -> Iterator[str]:
     # Some of its structs have the names of the node's, with other fields.
     tokens = json.loads(json.dumps(create_own_app(MagicMock()).openapi()).replace("/schemas/", "/schemas/Token-"))
     yield from ("# Routes and their answers", "[The HTTP interface](../http.md) is the guide. `?` means optional.")
-    yield from ("## The node", *routes(node), "## The token socket", *routes(tokens), "## Types")
+    yield from ("## The node", *routes(node), "## The token socket", *routes(tokens), "## Refusals of a node")
+    yield "\n".join(f"* `{code}`: {refusal.words}" for code, refusal in sorted(AT_THE_NODE.items()))
+    yield "## Types"
     for prefix, document in (("", node), ("Token-", tokens)):
         for name, schema in document["components"]["schemas"].items():
             yield from (f"### {prefix}{name}", cleandoc(schema.get("description", "")))

@@ -61,6 +61,7 @@ class Consent(Struct, kw_only=True):
 
     Its ``status`` is ``pending``, ``active``, ``expired``, ``revoked`` or ``ended``. ``paused_for`` are the people whom
     it does not permit now, because they have changed hospital. ``withheld``: a delegate gets only a part of it.
+    ``delegate_excluded``: the exclusions of the delegate who granted it limit it.
     """
 
     consent: Id

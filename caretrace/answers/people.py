@@ -61,6 +61,7 @@ class Person(Struct, kw_only=True):
     """A ``patient`` or a ``practitioner``, as ``kind`` says. Each kind has its own optional fields.
 
     A caller without a relation to a patient gets only the keys, the hospital and the ``custodians``.
+    ``successions`` say who takes over from their hospitals. After a merger, ``present_member`` is the successor.
     """
 
     did: Did
