@@ -4,6 +4,8 @@ The text is ``did:key:z`` and base58btc of the multicodec prefix 0xed01 with the
 stays the same when its person's keys are replaced: the ledger says which keys are valid for it.
 """
 
+from functools import lru_cache
+
 _ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
 _DIGITS = {character: value for value, character in enumerate(_ALPHABET)}
 _PREFIX = "did:key:z"
@@ -43,6 +45,7 @@ def base58_decode(text: str) -> bytes:
     return bytes(zeros) + number.to_bytes((number.bit_length() + 7) // 8, "big")
 
 
+@lru_cache(maxsize=1024)
 def encode_did(key: bytes) -> str:
     """Return the DID of a raw Ed25519 public key."""
     assert len(key) == _KEY_BYTES, "a DID names an Ed25519 key of 32 bytes"

@@ -19,7 +19,6 @@ from nacl import bindings
 from nacl.bindings import crypto_scalarmult_base
 from nacl.bindings import crypto_secretstream as stream
 from nacl.exceptions import CryptoError
-from nacl.hashlib import blake2b
 from nacl.secret import SecretBox
 from nacl.utils import random
 
@@ -95,9 +94,9 @@ def commitment_key(data_key: bytes) -> bytes:
     return _derived(data_key, b"CARETRACE/commitment-key/1")
 
 
-def begin_commitment(data_key: bytes) -> blake2b:
+def begin_commitment(data_key: bytes) -> hashlib.blake2b:
     """Begin a commitment: keyed BLAKE2b of the content. Without the key it reveals nothing."""
-    return blake2b(b"", digest_size=32, key=commitment_key(data_key))
+    return hashlib.blake2b(digest_size=32, key=commitment_key(data_key))
 
 
 def sealed_size_bytes(content_bytes: int) -> int:

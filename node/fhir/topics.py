@@ -3,7 +3,7 @@
 import re
 import unicodedata
 from collections.abc import Iterable, Iterator
-from functools import cache
+from functools import cache, lru_cache
 from itertools import product
 from typing import Any, NamedTuple
 
@@ -731,6 +731,7 @@ def _topics_of_code(system: str, code: str) -> list[str]:
     return [topic for topic, pattern in patterns.items() if pattern.match(code.replace(".", ""))]
 
 
+@lru_cache(maxsize=4096)
 def _table_of(system: str, code: str) -> str:
     """Return the table that has the code; empty if there is none."""
     named = _SYSTEM.search(system)

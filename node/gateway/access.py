@@ -67,7 +67,7 @@ from node.logins.messages import (
     RefusedRead,
     VouchRequest,
 )
-from node.member.together import Batcher
+from node.member.together import Batcher, all_at_once
 from node.views.rendering import show_time_s
 
 log = logging.getLogger("caretrace.gateway")
@@ -259,11 +259,16 @@ class Reading:
         problems, purpose = dict[str, ProblemError](), asked.headers.get(PURPOSE_HEADER, "")
         request = partial(ReadingRequest, purpose=purpose, newest=newest, is_search=True)
         groups = [request(records=tuple(records[at : at + READS_MAX])) for at in range(0, len(records), READS_MAX)]
-        answers = list[Readings]()
-        for place in range(len(groups)):
-            answers = answers or await _read_together(asked, groups[place : place + at_once])
-            found = answers.pop(0)
-            problems |= {each.record: denied(asked, each) for each in found.refused}
+        opening = trio.Lock()
+
+        async def open_group(group: ReadingRequest) -> None:
+            found = await asked.post(READINGS, Readings, group, confirm="true")
+            # One group at a time, because each may have a large record.
+            async with opening:
+                await take_all(found)
+
+        async def take_all(found: Readings) -> None:
+            problems.update({each.record: denied(asked, each) for each in found.refused})
             read, received = {each.permit.record: each for each in found.read}, list[ReadRecord]()
             for record, version in found.versions.items():
                 try:
@@ -273,6 +278,9 @@ class Reading:
                 except ProblemError as problem:
                     problems[record] = problem
             await _confirm(asked, received)
+
+        for first in range(0, len(groups), at_once):
+            await all_at_once([partial(open_group, each) for each in groups[first : first + at_once]])
         return problems
 
     async def _with_medicines(
@@ -321,28 +329,6 @@ class Reading:
         (found,) = await self._with_medicines(asked, content.patient, [found])
         kinds = await _kinds_referred_to(asked, content.patient, [found])
         return version_reply(_shown(asked, found, content.record, content.patient, kinds) | {"id": asked.id})
-
-
-async def _read_together(asked: FhirRequest, groups: Sequence[ReadingRequest]) -> list[Readings]:
-    """Read groups of records at the same time.
-
-    Raises:
-        ProblemError: the node has refused one of the requests.
-    """
-    found, problems = dict[int, Readings](), list[ProblemError]()
-
-    async def read(place: int) -> None:
-        try:
-            found[place] = await asked.post(READINGS, Readings, groups[place], confirm="true")
-        except ProblemError as problem:
-            problems.append(problem)
-
-    async with trio.open_nursery() as nursery:
-        for place in range(len(groups)):
-            nursery.start_soon(read, place)
-    if problems:
-        raise problems[0]
-    return [found[place] for place in range(len(groups))]
 
 
 def version_reply(resource: Resource) -> Response:

@@ -227,7 +227,7 @@ def _unavailable(code: str, detail: str) -> ProblemError:
 
 # --- The requests of one caller ---------------------------------------------------------------------------------------
 
-AT_ONCE_MAX = 6
+AT_ONCE_MAX = 7
 """Requests of one caller that run at once. The node permits eight, and other programs may use the same token."""
 WRITES_AT_ONCE_MAX = 16
 """The same for a program's new records. They wait for a block, and should share it."""

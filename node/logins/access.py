@@ -21,7 +21,7 @@ from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.transaction import derived_id
 from node.api.services import Services, mark_own
 from node.contracts.access import why_withheld
-from node.contracts.entries import ACCESSES, CONSENTS, RECORDS, AccessEntry, RecordEntry, present_name
+from node.contracts.entries import ACCESSES, CONSENTS, PEOPLE, RECORDS, AccessEntry, RecordEntry, present_name
 from node.contracts.protocol import version_in_force
 from node.contracts.record_state import load_kinds, load_versions
 from node.execution.quotas import Asker, room_for_refusals
@@ -49,9 +49,12 @@ from node.logins.people import PATIENCE_S, Acting, Calls, LoggedInPerson, LoginJ
 from node.logins.tokens import ScopeError
 from node.member.custodian import WithheldError
 from node.member.threads import in_thread
+from node.member.together import Gathering, all_at_once, both
 from node.metrics import Metrics
 from node.records.access import NOT_LOGGED, CustodianUnreachableError, OpenedRead
-from node.records.record_search import Match, SearchRequest
+from node.records.expected_permits import can_share_block
+from node.records.record_search import Match, SearchRequest, Selection
+from node.source.gaps import Completeness
 from node.source.lacks import FRESH_KINDS, Question
 from node.source.occasions import kinds_of
 from node.source.unserved import gaps_of_unserved
@@ -187,6 +190,7 @@ class Reads:
         self._of_logins = OrderedDict[tuple[str, bytes], _Usable]()
         self._pending_refusals: list[_SentBatch] = []
         self._counting_refusals = trio.Lock()
+        self._gathering = Gathering()
 
     async def permit(
         self, who: Acting, request: PermitRequest, *, traces_refusals: bool = True, is_announced: bool = False
@@ -196,8 +200,7 @@ class Reads:
         With ``traces_refusals``, the ledger is also asked for records that it will refuse, so that the patient sees
         the attempt. Before protocol version 3, that stops before the refusals would block permitted reads.
 
-        A request for one record ``is_announced`` if its key is fetched at once: the custodian may then serve it in the
-        same block.
+        A request ``is_announced`` if its keys are fetched at once: the custodian may then serve it in the same block.
 
         Raises:
             ScopeError: the token is for other purposes.
@@ -217,14 +220,17 @@ class Reads:
                 permits.append(self._shown(*known, record))
             else:
                 new[wanted] = record
-        foreseen = await self._foresee(who, new)
+        with self._gathering.preparing():
+            foreseen = await self._foresee(who, new)
+            if new and not any(each.case for each in foreseen.values()):
+                await self._gathering.wait(len(new))
         together = defaultdict[tuple[bool, _BatchKey], list[_PermitKey]](list)
         for wanted, (case, code) in foreseen.items():
             together[bool(code), _BatchKey(new[wanted].patient, new[wanted].custodian, case)].append(wanted)
         # Refusals have calls of their own, and come last, so that they cannot fail what is permitted.
-        send = partial(self._send, who, is_announced=is_announced and len(new) == 1)
-        sent = [await send(common, some) for (is_shut, common), some in together.items() if not is_shut]
-        for each in sent:
+        send = partial(self._send, who, is_announced=is_announced and can_share_block(self._ledger.state, len(new)))
+        sendings = [partial(send, common, some) for (is_shut, common), some in together.items() if not is_shut]
+        for each in await all_at_once(sendings):
             await self._take(who, each, permits, refused)
         with trio.move_on_after(PATIENCE_S):
             for (is_shut, common), some in together.items():
@@ -760,8 +766,9 @@ class JointReads:
     ) -> dict[str, Permit]:
         """Read records of one patient into ``found``. Return the permits that the custodian has refused, by record."""
         wanted = PermitRequest(records=tuple(records), purpose=purpose, case=case)
-        # Several reads share blocks anyway, and a busy primary may put a serving before its request.
-        permitted = await self._reads.permit(who, wanted, traces_refusals=traces, is_announced=self._reading == 1)
+        # A crowd's single reads share blocks anyway, and each announcement costs a request.
+        is_announced = self._reading == 1 or len(records) > 1
+        permitted = await self._reads.permit(who, wanted, traces_refusals=traces, is_announced=is_announced)
         # A record outside the emergency keeps its first refusal.
         found |= {} if case else {each.record: each for each in permitted.refused}
         permits, withheld = {each.access: each for each in permitted.permits}, dict[str, Permit]()
@@ -807,13 +814,10 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
     if not treatment.is_under_way:
         detail = "only the people concerned and the node's operator can request this"
         raise LoginError(Failure.NOT_PERMITTED, "http.not_yours", detail)
-    # Before the search: each record that is not reported as missing is then on this node's ledger.
-    gaps, ehr_copies = await services.gaps.find(patient, Question(fresh=(asked.kind,)))
 
     async def is_seen(record: bytes) -> bool:
         return await in_thread(treatment.covers, record, reads_only=True)
 
-    gaps += await gaps_of_unserved(state, patient, is_seen)
     request = SearchRequest(
         patient=patient,
         reader=who.did,
@@ -828,9 +832,10 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
     )
     await services.listings.note(patient, who.did)
     try:
-        found, unsorted = await services.catalogue.select(request)
+        (gaps, ehr_copies), (found, unsorted) = await _select_with_gaps(services, request)
     except FhirError as error:
         raise LoginError(Failure.INVALID, error.code, str(error), field=error.field) from None
+    gaps += await gaps_of_unserved(state, patient, is_seen)
     shown = partial(_candidate, services.ledger.state, treatment, with_entry=asked.kind == DOCUMENT)
     answer = Candidates(
         sorted=tuple(shown(each, is_placed=True) for each in found[: asked.limit]),
@@ -841,6 +846,21 @@ async def find_candidates(services: Services, who: LoggedInPerson, asked: Candid
     )
     await mark_own(services, [each.entry for each in (*answer.sorted, *answer.unsorted) if each.entry])
     return answer
+
+
+async def _select_with_gaps(services: Services, request: SearchRequest) -> tuple[Completeness, Selection]:
+    """Ask for a file's gaps and for its records in one round trip.
+
+    Once the gaps are known, this node's ledger has all other records. If it got new ones, the search is repeated.
+    """
+    ledger, patient = services.ledger, request.patient
+    before = PEOPLE.get(ledger.state, patient)
+
+    async def select() -> Selection:
+        return await services.catalogue.select(replace(request, height=ledger.head.height))
+
+    completeness, selection = await both(partial(services.gaps.find, patient, Question(fresh=(request.kind,))), select)
+    return completeness, selection if PEOPLE.get(ledger.state, patient) == before else await select()
 
 
 def _candidate(

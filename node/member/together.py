@@ -1,8 +1,9 @@
 """Combines requests that arrive at the same time, such as the thirty results that an EHR opens at once."""
 
 import math
-from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
-from typing import Generic, TypeVar
+from collections.abc import Awaitable, Callable, Hashable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any, Generic, TypeVar
 
 import trio
 
@@ -10,7 +11,77 @@ from caretrace.protocol.access import READS_MAX
 
 Name = TypeVar("Name", bound=Hashable)
 T = TypeVar("T")
+U = TypeVar("U")
 Send = Callable[[Sequence[Name]], Awaitable[Mapping[Name, T]]]
+
+GATHER_S = 0.1
+GATHER_GROUPS_S = 0.3
+"""For a call with several records. It is usually a part of a page, which is of no use without the others."""
+
+
+async def all_at_once(calls: Sequence[Callable[[], Awaitable[T]]]) -> list[T]:
+    """Run calls at the same time, and return their results in order. After all have ended, raise the first error."""
+    if len(calls) == 1:
+        return [await calls[0]()]
+    results, errors = dict[int, T](), dict[int, Exception]()
+
+    async def run(place: int) -> None:
+        try:
+            results[place] = await calls[place]()
+        except Exception as error:  # noqa: BLE001 - raised below, without a group around it
+            errors[place] = error
+
+    async with trio.open_nursery() as nursery:
+        for place in range(len(calls)):
+            nursery.start_soon(run, place)
+    if errors:
+        raise errors[min(errors)]
+    return [results[place] for place in range(len(calls))]
+
+
+async def both(first: Callable[[], Awaitable[T]], second: Callable[[], Awaitable[U]]) -> tuple[T, U]:
+    """Like ``all_at_once``, for two calls whose results have different types."""
+    results: list[Any] = await all_at_once([first, second])
+    return results[0], results[1]
+
+
+class Gathering:
+    """Lets tasks submit their calls at the same moment. Otherwise the first one gets a block of its own."""
+
+    def __init__(self) -> None:
+        """Begin without tasks."""
+        self._preparing = 0
+        self._all_ready = trio.Event()
+
+    @contextmanager
+    def preparing(self) -> Iterator[None]:
+        """Make the others wait for this task, until it waits too or leaves the context."""
+        self._preparing += 1
+        try:
+            yield
+        finally:
+            self._note_ready()
+
+    async def wait(self, records: int = 1) -> None:
+        """Within ``preparing``: wait until the others are ready too, or one has waited too long."""
+        ready = self._all_ready
+        self._note_ready()
+        try:
+            with trio.move_on_after(GATHER_GROUPS_S if records > 1 else GATHER_S):
+                await ready.wait()
+        finally:
+            self._preparing += 1
+        if not ready.is_set():
+            self._release()
+
+    def _note_ready(self) -> None:
+        self._preparing -= 1
+        if self._preparing <= 0:
+            self._release()
+
+    def _release(self) -> None:
+        self._all_ready.set()
+        self._all_ready = trio.Event()
 
 
 class _Group(Generic[Name, T]):

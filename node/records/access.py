@@ -8,11 +8,11 @@ releases that end the wait.
 """
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
-from functools import cache, lru_cache, partial
+from functools import cache, partial
 from typing import Annotated, NamedTuple, Protocol, TypeVar
 
 import msgspec
@@ -34,7 +34,7 @@ from caretrace.protocol.access import READS_MAX, AccessServed, ReadsServed, Serv
 from caretrace.protocol.block import Outcome
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
 from caretrace.protocol.codes import EMERGENCY_ROLES
-from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.declaring import DECLARED, StateReader
 from caretrace.protocol.record import ReleaseLabels, ReleaseRecord, release_preimage
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.signatures import SignatureError, verify_signature
@@ -65,14 +65,15 @@ from node.member.custodian import (
 )
 from node.member.peer_service import RAW, PeerService
 from node.member.threads import in_thread
-from node.member.together import Batcher
+from node.member.together import Batcher, Gathering, all_at_once
 from node.records.clearance import DENIED, Clearance, RecordClearance
 from node.records.content_kinds import ContentKind, kind_of_blob
-from node.records.expected_permits import expect_permit
+from node.records.expected_permits import expect_permits
 from node.records.held_records import Knowledge, find_label_key
 from node.records.labels import has_hidden_labels, read_labels
 from node.vault.data_keys import DataKey, DataKeys
 from node.vault.errors import BlobDamagedError, VaultError, VaultUnreachableError
+from node.vault.recent import Recent
 from node.vault.vault import Vault
 from storage.database import HistoryError
 
@@ -183,14 +184,14 @@ GROUP_SERVICE: PeerService[tuple[KeysRequest, ...], tuple[ReleasedKeys | PeerRef
 
 
 class AnnouncedRead(Value, frozen=True):
-    """A signed request to read one record, which the reader's node has not submitted yet. That node has ``height``."""
+    """A signed request to read records, which the reader's node has not submitted yet. That node has ``height``."""
 
-    envelope: Annotated[bytes, msgspec.Meta(max_length=1024)]
+    envelope: Annotated[bytes, msgspec.Meta(max_length=1024 + READS_MAX * 34)]
     height: Uint
 
 
 ANNOUNCE_SERVICE: PeerService[AnnouncedRead, bytes] = PeerService(
-    "custody.announce", Form(AnnouncedRead, 1100), RAW, 0.5
+    "custody.announce", Form(AnnouncedRead, 1100 + READS_MAX * 34), RAW, 0.5
 )
 """The answer is empty, whatever the custodian has done."""
 
@@ -203,8 +204,12 @@ ANNOUNCE_SERVICE: PeerService[AnnouncedRead, bytes] = PeerService(
 
 SERVED_LIFETIME_S = 60
 TRAIL_LENGTH_MAX = 100
+SERVINGS_KEPT = 16 * READS_MAX
 OPENED_AT_ONCE = 4
-SLOW_STORE_S = 0.05
+SLOW_STORE_S, SLOW_STORE_RECORDS = 0.05, 5
+"""A store is slow if it opens fewer records in this time."""
+OPENED_EARLY_S = 2.0
+"""Records that were opened for an announcement are not opened again if their keys are requested within this time."""
 NOT_LOGGED = "access.not_logged"
 VIEW_ONLY = "study.view_only"
 
@@ -283,14 +288,18 @@ class Gatekeeper:
         """Gets each record that a reader may have, and that is missing or damaged here. Any thread calls it."""
         self.waiting = WaitingRecords(context, data_keys)
         self._note_repeats = note_repeats
-        # One call serves up to 64 permits.
-        self._outcome_at = lru_cache(maxsize=8)(context.ledger.outcome)
+        self._served_in = Recent[bytes, bytes](SERVINGS_KEPT)
         self._serving: dict[bytes, trio.Lock] = {}
         # The permits that this node is serving, or has served without releasing the key, with their ends. After a
         # restart they are unknown, and a release counts as a repeated one.
         self._unreleased: dict[bytes, int] = {}
         # By permit: the call that was submitted with its request.
         self._early_servings: dict[bytes, bytes] = {}
+        # By the first permit of an announcement: until when its opened records may be used.
+        self._opened_early: dict[bytes, tuple[float, dict[bytes, _OpenedRecord]]] = {}
+        self._gathering = Gathering()
+        # Threads that open many records from a fast disk would pass the interpreter back and forth for each row.
+        self._opening = trio.Lock()
 
     @CONTENT_SERVICE.handler
     async def on_content_request(self, peer: str, request: ContentRequest) -> Chunk | PeerRefusal:
@@ -311,7 +320,7 @@ class Gatekeeper:
     async def on_group(self, peer: str, requests: tuple[KeysRequest, ...]) -> tuple[ReleasedKeys | PeerRefusal, ...]:
         """Answer the requests of several readers, each by itself. They share the room for contents."""
         give = partial(self.keys, room_bytes=CONTENTS_BYTES_MAX // len(requests))
-        return await _all_at_once(partial(self._answer_peer, peer, give=give), requests)
+        return tuple(await all_at_once([partial(self._answer_peer, peer, each, give) for each in requests]))
 
     @ANNOUNCE_SERVICE.handler
     async def on_announcement(self, peer: str, request: AnnouncedRead) -> bytes:
@@ -322,25 +331,36 @@ class Gatekeeper:
     async def serve_with_request(self, peer: str, announced: AnnouncedRead) -> None:
         """Submit a reader's request together with its serving, so that they share a block.
 
-        Do nothing unless this member would release the key. The reader's node submits the request anyway, and learns
-        of a refusal when it asks for the key. ``keys`` checks everything again, after the commit.
+        Serve only what this member would release. The reader's node submits the request anyway, and learns of a
+        refusal when it asks for the keys. ``keys`` decides again, after the commit.
         """
         context = self._context
         if not self.checked.is_set() or not await context.catch_up(announced.height):
             return
-        expected = expect_permit(context, self._foreseen(), announced.envelope)
-        if expected is None or expected.access in self._unreleased:
+        expected = expect_permits(context, self._foreseen(), announced.envelope)
+        if expected is None:
             return
-        access, draft = expected
-        with suppress(WithheldError):
-            permit = await self._wanted(peer, access, draft)
-            await in_thread(self._open, peer, access, permit.record, draft, self._finder(), reads_only=True)
-            if ACCESSES.get(context.state, access) is None:
-                # Only the call for a single permit may be in the block of its request.
-                serving = self._signed("access.served", ServeAccess(access))
-                _, answer = await context.submit((announced.envelope, serving))
+        permits, first = expected.permits, next(iter(expected.permits))
+        async with self._turn(first):
+            if not self._unreleased.keys().isdisjoint(permits):
+                return
+            with self._gathering.preparing():
+                records, _ = await self._wanted_records(peer, permits, expected.draft)
+                opened, _ = _fitting(await self._open_all(peer, records, expected.draft), CONTENTS_BYTES_MAX)
+                if permits[first].case is None:
+                    await self._gathering.wait(len(permits))
+            self._drop_opened_early()
+            self._opened_early[first] = trio.current_time() + OPENED_EARLY_S, opened
+            if opened and ACCESSES.get(context.state, first) is None:
+                serving = ServeReads(tuple(opened)) if len(permits) > 1 else ServeAccess(first)
+                _, answer = await context.submit((announced.envelope, self._signed(serving)))
                 if isinstance(answer, bytes):
-                    self._note_unreleased({access: permit.until_ms}, {access: answer})
+                    ends = {access: permits[access].until_ms for access in opened}
+                    self._note_unreleased(ends, dict.fromkeys(opened, answer))
+
+    def _drop_opened_early(self) -> None:
+        now_s = trio.current_time()
+        self._opened_early = {first: each for first, each in self._opened_early.items() if now_s < each[0]}
 
     async def _answer_peer(self, peer: str, request: R, give: Callable[[str, R], Awaitable[T]]) -> T | PeerRefusal:
         try:
@@ -400,7 +420,7 @@ class Gatekeeper:
             held = self._permitted(peer, access, self._foreseen(), place, is_view=is_view)
             prepared = await in_thread(prepare, held, reads_only=True)
             if self._begin_serving([access]):
-                await self._serve("access.served", ServeAccess(access))
+                await self._serve(ServeAccess(access))
             # Check again: meanwhile a revocation may have arrived, or the permit may have expired.
             held = self._permitted(peer, access, self._foreseen(), place, is_view=is_view)
         if await self._log_repeats([access]):
@@ -415,17 +435,22 @@ class Gatekeeper:
                 errors of single records.
         """
         await self.be_ready(request.height)
-        permits = (ACCESSES.get(self._context.state, access) for access in request.accesses)
+        permits = [permit for access in request.accesses if (permit := ACCESSES.get(self._context.state, access))]
         # Attack: a member asks for records of two readers at once. One of them would get the descriptions of all.
-        if len({permit.requester for permit in permits if permit}) > 1:
+        if len({permit.requester for permit in permits}) > 1:
             raise WithheldError("access.not_alike", "these permits are of several readers; ask for each by itself")
         async with self._turn(request.accesses[0]):
-            opened, withheld = await self._open_all(peer, request.accesses, room_bytes if request.with_contents else 0)
-            for serving in filter(None, map(self._early_servings.get, opened)):
+            with self._gathering.preparing():
+                opened, withheld = await self._prepare(
+                    peer, request.accesses, room_bytes if request.with_contents else 0
+                )
+                if any(each.served_height is None and each.case is None for each in permits):
+                    await self._gathering.wait(len(permits))
+            for serving in {*filter(None, map(self._early_servings.get, opened))}:
                 await outcome_of(self._context.ledger, self._context.commits, serving, SERVED_TIMEOUT_S)
             for some in self._begin_serving(opened):
                 try:
-                    await self._serve("access.served/2", ServeReads(some))
+                    await self._serve(ServeReads(some))
                 except WithheldError as error:
                     withheld |= dict.fromkeys(some, error)
             released = self._release_all(peer, opened, withheld)
@@ -452,23 +477,42 @@ class Gatekeeper:
             return [each.access for each in again]
         return []
 
-    async def _open_all(
+    async def _prepare(
         self, peer: str, accesses: Sequence[bytes], room_bytes: int
     ) -> tuple[dict[bytes, _OpenedRecord], dict[bytes, WithheldError]]:
         """Open records and check their content, so that damaged records are not recorded as read."""
+        records, withheld = await self._wanted_records(peer, accesses, self._context.state)
+        self._drop_opened_early()
+        _, early = self._opened_early.pop(accesses[0], (0, {}))
+        closed = {access: record for access, record in records.items() if access not in early}
+        found = {**early, **await self._open_all(peer, closed, self._foreseen())}
+        opened, failed = _fitting({access: found[access] for access in records}, room_bytes)
+        return opened, withheld | failed
+
+    async def _wanted_records(
+        self, peer: str, accesses: Iterable[bytes], state: StateReader
+    ) -> tuple[dict[bytes, bytes], dict[bytes, WithheldError]]:
+        """Return, by permit, the records that may be opened, and why the others may not."""
         records, withheld = dict[bytes, bytes](), dict[bytes, WithheldError]()
         for access in accesses:
             try:
-                records[access] = (await self._wanted(peer, access, self._context.state)).record
+                records[access] = (await self._wanted(peer, access, state)).record
             except WithheldError as error:
                 withheld[access] = error
-        state, found = self._foreseen(), dict[bytes, _OpenedRecord | WithheldError]()
+        return records, withheld
+
+    async def _open_all(
+        self, peer: str, records: Mapping[bytes, bytes], state: StateReader
+    ) -> dict[bytes, _OpenedRecord | WithheldError]:
+        """Open the records of some permits, in their order."""
+        found = dict[bytes, _OpenedRecord | WithheldError]()
         waiting, done, find = iter(records.items()), trio.Event(), self._finder()
 
         def open_next() -> None:
             for access, record in waiting:
                 try:
-                    found[access] = self._open(peer, access, record, state, find)
+                    with self._data_keys.store.reading_once():
+                        found[access] = self._open(peer, access, record, state, find)
                 except WithheldError as error:
                     found[access] = error
 
@@ -476,26 +520,22 @@ class Gatekeeper:
             await in_thread(open_next, reads_only=True)
             done.set()
 
-        async with trio.open_nursery() as nursery:
+        async def ends_quickly() -> bool:
+            before = -SLOW_STORE_RECORDS
+            while not done.is_set() and len(found) >= before + SLOW_STORE_RECORDS:
+                before = len(found)
+                with trio.move_on_after(SLOW_STORE_S):
+                    await done.wait()
+            return done.is_set()
+
+        async with trio.open_nursery() as nursery, self._opening if len(records) > GROUPED_READS_MAX else nullcontext():
             # Add threads only if the first one is slow. With a fast disk they would only delay each other, but an
             # object store may take half a second for each record.
             for _ in range(min(OPENED_AT_ONCE, len(records))):
                 nursery.start_soon(open_some)
-                with trio.move_on_after(SLOW_STORE_S):
-                    await done.wait()
-                if done.is_set():
+                if await ends_quickly():
                     break
-        opened = dict[bytes, _OpenedRecord]()
-        for access in records:
-            each = found[access]
-            if isinstance(each, WithheldError):
-                withheld[access] = each
-                continue
-            if len(each.data or b"") > room_bytes:
-                each = replace(each, data=None)
-            room_bytes -= len(each.data or b"")
-            opened[access] = each
-        return opened, withheld
+        return {access: found[access] for access in records}
 
     def _begin_serving(self, accesses: Iterable[bytes]) -> list[tuple[bytes, ...]]:
         """Return the accesses that were not served yet, in groups that fit into one call. Note them as unreleased."""
@@ -689,14 +729,15 @@ class Gatekeeper:
         Raises:
             WithheldError: the call was refused, or not committed in time.
         """
-        await self._serve("labels.released", ReleaseLabels(patient, member))
+        await self._serve(ReleaseLabels(patient, member))
 
-    def _signed(self, method: str, arguments: Value) -> bytes:
-        return self._context.custodian.sign(self._context.now_s() + SERVED_LIFETIME_S, method, arguments)[1]
+    def _signed(self, call: Value) -> bytes:
+        until_s = self._context.now_s() + SERVED_LIFETIME_S
+        return self._context.custodian.sign(until_s, DECLARED[type(call)].name, call)[1]
 
-    async def _serve(self, method: str, arguments: Value) -> None:
+    async def _serve(self, call: Value) -> None:
         """Record on the ledger that something is served. The contract checks the permit again."""
-        (answer,) = await self._context.submit((self._signed(method, arguments),))
+        (answer,) = await self._context.submit((self._signed(call),))
         if not isinstance(answer, bytes):
             raise WithheldError(answer.code, f"the custodian could not send the access to the ledger: {answer.detail}")
         outcome = await self._outcome(answer)
@@ -731,27 +772,36 @@ class Gatekeeper:
         return ReleasedKey(sealed, self._served_by(access_id, height), height, held.size_bytes)
 
     def _served_by(self, access_id: bytes, height: int) -> bytes:
+        """Return the transaction that has served a permit. It is looked up once for all permits of its call."""
+        if known := self._served_in.get(access_id):
+            return known
         try:
             places = self._context.ledger.trail(access_id, from_height=height, limit=TRAIL_LENGTH_MAX)
         except HistoryError as error:
             raise WithheldError(error.code, str(error)) from None
-        outcomes = (self._outcome_at(*place) for place in places)
+        outcomes = (self._context.ledger.outcome(*place) for place in places)
         # The block may also have the request.
         accepted = (outcome for outcome in outcomes if outcome.code == "ok")
-        return next(each.id for each in accepted if isinstance(each.events[0], AccessServed | ReadsServed))
+        serving = next(each for each in accepted if isinstance(each.events[0], AccessServed | ReadsServed))
+        for other in event.accesses if isinstance(event := serving.events[0], ReadsServed) else ():
+            self._served_in.put(other, serving.id)
+        return serving.id
 
 
-async def _all_at_once(ask: Callable[[KeysRequest], Awaitable[T]], requests: Sequence[KeysRequest]) -> tuple[T, ...]:
-    """Return the answers to requests, in their order. ``ask`` must not raise an error."""
-    answers = dict[int, T]()
-
-    async def answer(place: int) -> None:
-        answers[place] = await ask(requests[place])
-
-    async with trio.open_nursery() as nursery:
-        for place in range(len(requests)):
-            nursery.start_soon(answer, place)
-    return tuple(answers[place] for place in range(len(requests)))
+def _fitting(
+    found: Mapping[bytes, _OpenedRecord | WithheldError], room_bytes: int
+) -> tuple[dict[bytes, _OpenedRecord], dict[bytes, WithheldError]]:
+    """Return the opened records, with as many contents as there is room for, and the errors of the others."""
+    opened, withheld = dict[bytes, _OpenedRecord](), dict[bytes, WithheldError]()
+    for access, each in found.items():
+        if isinstance(each, WithheldError):
+            withheld[access] = each
+        elif len(each.data or b"") > room_bytes:
+            opened[access] = replace(each, data=None)
+        else:
+            opened[access] = each
+            room_bytes -= len(each.data or b"")
+    return opened, withheld
 
 
 def _not_logged() -> WithheldError:
@@ -936,9 +986,9 @@ class Reader:
         self._groups = Batcher[KeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
 
     async def announce(self, custodian: str, envelope: bytes) -> None:
-        """Show a custodian a signed request for one record, so that it can submit the serving for the same block.
+        """Show a custodian a signed request for records, so that it can submit the serving for the same block.
 
-        The caller submits the request afterwards, and then fetches the key as usual.
+        The caller submits the request afterwards, and then fetches the keys as usual.
         """
         context = self._context
         announced = AnnouncedRead(envelope, context.ledger.head.height)
@@ -1092,7 +1142,7 @@ class Reader:
         if len(requests) > 1:
             answers = await GROUP_SERVICE.ask(self._context.peers, custodian, tuple(requests)) or ()
         if len(answers) != len(requests):  # Release 0.5.0 does not take groups.
-            answers = await _all_at_once(partial(self._ask_alone, custodian), requests)
+            answers = await all_at_once([partial(self._ask_alone, custodian, each) for each in requests])
         return dict(zip(requests, answers, strict=True))
 
     async def _ask_alone(self, custodian: str, request: KeysRequest) -> _KeysAnswer:

@@ -182,13 +182,14 @@ class Deposits:
         *,
         decide: Callable[[str, int], Awaitable[About | DepositedRecord]] | None = None,
         remember: Callable[[bytes], Awaitable[None]] | None = None,
+        keep: Callable[[bytes], None] = lambda _: None,
         gather: Callable[[], Awaitable[None]] | None = None,
     ) -> DepositedRecord:
         """Encrypt a content into the vault, and submit its registration. This needs little memory for any length.
 
         ``decide`` gets the digest and the length of the whole content. It returns how to file it, or the result if
-        nothing is to be stored. ``remember`` gets the record's id before the record is stored. ``gather`` waits
-        briefly for other records, whose registrations can share a block with this one.
+        nothing is to be stored. ``remember`` gets the record's id before the record is stored. ``keep`` gets it in the
+        store's transaction. ``gather`` waits briefly for other records, whose registrations can share a block.
 
         Raises:
             DepositError: the content is empty, or the node rejects the call.
@@ -222,7 +223,7 @@ class Deposits:
                     await in_thread(note)
                 if remember:
                     await remember(record)
-            await in_thread(self._store, owed, [(DataKey(key, blob, 0), file)])
+            await in_thread(self._store, owed, [(DataKey(key, blob, 0), file)], partial(keep, record))
         if gather:
             with trio.CancelScope(shield=True):  # A stored record must be submitted.
                 await gather()
@@ -267,11 +268,11 @@ class Deposits:
         group: RecordGroup,
         abouts: Sequence[About],
         contents: Sequence[bytes],
-        remember: Callable[[], Awaitable[None]],
+        keep: Callable[[], None],
     ) -> list[DepositedRecord]:
         """Encrypt the contents of planned records into the vault, and submit one call that registers all of them.
 
-        ``remember`` is called before the records are stored. So they are found if they are sent again after a crash.
+        ``keep`` stores their facts in the same transaction. So they are found if they are sent again after a crash.
 
         Raises:
             DepositError, VaultFullError: as for ``take``. Then none of the records is stored.
@@ -280,9 +281,7 @@ class Deposits:
             stated = zip(group.planned, abouts, contents, strict=True)
             sealed = await in_thread(lambda: [self._seal(files, *each) for each in stated])
             owed = self.registrations.sign(self._joint_call(group, abouts, [said for said, _, _ in sealed]))
-            with synced_later():
-                await remember()
-            await in_thread(self._store, owed, [(data_key, file) for _, data_key, file in sealed])
+            await in_thread(self._store, owed, [(data_key, file) for _, data_key, file in sealed], keep)
         await self._submit(owed, abouts)
         sizes = zip(owed.records, map(len, contents), strict=True)
         return [DepositedRecord(record, owed.transaction, size_bytes) for record, size_bytes in sizes]
@@ -381,7 +380,7 @@ class Deposits:
         else:
             await in_thread(file.write, bytes(waiting))
 
-    def _store(self, owed: Registration, parts: Sequence[tuple[DataKey, BlobWriter]]) -> None:
+    def _store(self, owed: Registration, parts: Sequence[tuple[DataKey, BlobWriter]], keep: Callable[[], None]) -> None:
         is_complete = False
         try:
             with self._data_keys.store.together():
@@ -389,6 +388,7 @@ class Deposits:
                     self._data_keys.keep(record, data_key)
                     file.keep()
                 self.registrations.store(owed)
+                keep()
                 is_complete = True
         except VaultError as error:
             # After any other failure of the commit, it may be on the disk. Then the large ciphertexts must stay.

@@ -6,7 +6,8 @@ from caretrace.protocol.access import RequestReads
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.genesis import Parameters
 from caretrace.protocol.transaction import derived_id
-from node.contracts.entries import ACCESSES, PEOPLE, Practitioner
+from node.contracts.access import SHARED_BLOCK_SINCE
+from node.contracts.entries import ACCESSES, PEOPLE, AccessEntry, Practitioner
 from node.contracts.protocol import version_in_force
 from node.contracts.registry import execute
 from node.contracts.rule import Call, ContractError, Overlay
@@ -14,15 +15,20 @@ from node.execution.includable import AdmissionError, admit, check_method, check
 from node.member.context import MemberContext
 
 
-class ExpectedPermit(NamedTuple):
-    """The id of a permit that the next block would give, and the state after its request."""
+class ExpectedPermits(NamedTuple):
+    """The permits that the next block would give, by their ids, and the state after their request."""
 
-    access: bytes
+    permits: dict[bytes, AccessEntry]
     draft: StateReader
 
 
-def expect_permit(context: MemberContext, state: StateReader, envelope: bytes) -> ExpectedPermit | None:
-    """Try a practitioner's signed request for one record. Return None if it is refused, or is any other call.
+def can_share_block(state: StateReader, count: int) -> bool:
+    """Tell whether a request for so many records and its serving may be in one block."""
+    return count == 1 or version_in_force(state) >= SHARED_BLOCK_SINCE
+
+
+def expect_permits(context: MemberContext, state: StateReader, envelope: bytes) -> ExpectedPermits | None:
+    """Try a practitioner's signed request for records. Return None if it is refused, or is any other call.
 
     Attack: a member sends invented requests, so that the custodian pays for servings that the ledger refuses.
     """
@@ -34,7 +40,7 @@ def expect_permit(context: MemberContext, state: StateReader, envelope: bytes) -
     except AdmissionError:
         return None
     asked, body = request.arguments, request.body
-    if not isinstance(asked, RequestReads) or len(asked.records) > 1:
+    if not isinstance(asked, RequestReads) or not can_share_block(state, len(asked.records)):
         return None
     if context.ledger.is_replay(request.id, body.not_after_s):
         return None
@@ -51,12 +57,13 @@ def expect_permit(context: MemberContext, state: StateReader, envelope: bytes) -
         chain_id=chain_id,
         version=version_in_force(state),
     )
-    access, draft = derived_id(request.id), Overlay(state)
+    draft = Overlay(state)
     try:
         draft.apply(execute(call, state).writes)
     except ContractError:
         return None
-    permit = ACCESSES.get(draft, access)
-    assert permit is not None, "an accepted request for one record permits it"
+    accesses = (derived_id(request.id, place) for place in range(len(asked.records)))
+    permits = {access: permit for access in accesses if (permit := ACCESSES.get(draft, access))}
+    reader = PEOPLE.get(state, next(iter(permits.values())).requester)
     # Patients may have to wait for a conversation.
-    return ExpectedPermit(access, draft) if isinstance(PEOPLE.get(state, permit.requester), Practitioner) else None
+    return ExpectedPermits(permits, draft) if isinstance(reader, Practitioner) else None

@@ -30,6 +30,7 @@ from node.fhir.search_facts import search_facts_of
 from node.fhir.unsearched import ALL_KINDS
 from node.member.custodian import CommitFeed, why_refused
 from node.member.threads import in_thread
+from node.member.together import Gathering
 from node.people.patient_names import PatientNumbers
 from node.records.classification import UNRECOGNISED, MisfiledRecords, ReviewedRecord, filed_by
 from node.records.closures import Closures
@@ -68,7 +69,6 @@ log = logging.getLogger("caretrace.custody")
 
 
 TURN_WAIT_S = 30.0
-GATHER_S = 0.1
 SMALL_BYTES_MAX = 4 << 20
 """Larger resources are read one at a time, because each needs many times its size in memory."""
 
@@ -109,26 +109,11 @@ class PatientTurns:
     def __init__(self) -> None:
         """Let nobody wait yet."""
         self._locks: dict[bytes, trio.Lock] = {}
-        self._gathered = 0
-        self._all_ready = trio.Event()
+        self._gathering = Gathering()
 
     async def gather(self) -> None:
         """Wait briefly until the requests for other patients are ready too. A block costs more than a record."""
-        ready = self._all_ready
-        self._gathered += 1
-        self._release_if_ready()
-        with trio.move_on_after(GATHER_S):
-            await ready.wait()
-        if not ready.is_set():
-            self._release()
-
-    def _release_if_ready(self) -> None:
-        if self._gathered and self._gathered >= len(self._locks):
-            self._release()
-
-    def _release(self) -> None:
-        self._all_ready.set()
-        self._gathered, self._all_ready = 0, trio.Event()
+        await self._gathering.wait()
 
     @asynccontextmanager
     async def wait(self, patient: bytes) -> AsyncIterator[None]:
@@ -144,12 +129,12 @@ class PatientTurns:
             detail = f"other records of this patient have kept the node busy for {TURN_WAIT_S:g} s"
             raise FilingError(Obstacle.BUSY, "http.busy", detail)
         try:
-            yield
+            with self._gathering.preparing():
+                yield
         finally:
             lock.release()
             if not lock.locked():
                 self._locks.pop(patient, None)
-                self._release_if_ready()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -748,6 +733,9 @@ class Storing:
     async def remember(self, plan: Plan, step: Step, ids: Ids, version: bytes) -> None:
         """Store the facts and the links of a step's new version, before the ledger can register it."""
         await in_thread(self._keep, plan, step, version, ids)
+        await self._link_new(plan, step, ids, version)
+
+    async def _link_new(self, plan: Plan, step: Step, ids: Ids, version: bytes) -> None:
         await self._link(
             plan, ids | ({step.record: IdKind.RECORD.id(version)} if step.decision.answer in ADDING else {})
         )
@@ -861,23 +849,24 @@ class Storing:
             part, left, stated, abouts = left[:count], left[count:], abouts[:count], abouts[count:]
             steps = [step for _, step in part]
             contents = [with_records(step.delivery.content, plan.links(step, ids)) for step in steps]
-            remember = partial(in_thread, self._keep_new, plan, steps, ids)
-            deposited = await self._deposits.take_together(group, stated, contents, remember)
+            keep = partial(self._keep_new, plan, steps, ids)
+            deposited = await self._deposits.take_together(group, stated, contents, keep)
             made |= {place: each for (place, _), each in zip(part, deposited, strict=True)}
         return made
 
     def _keep_new(self, plan: Plan, steps: Sequence[Step], ids: Ids) -> None:
-        with self._known.data_keys.store.together():
-            for step in steps:
-                self._keep(plan, step, IdKind.RECORD.parse(ids[step.record]), ids)
+        for step in steps:
+            self._keep(plan, step, IdKind.RECORD.parse(ids[step.record]), ids)
 
     async def _take(self, plan: Plan, step: Step, ids: Ids) -> DepositedRecord:
         """Register one new version in a transaction of its own."""
         about, content = await self.prepare(plan, step, ids), with_records(step.delivery.content, plan.links(step, ids))
-        remember, gather = partial(self.remember, plan, step, ids), self._parts.turns.gather
-        is_alone = len(plan.steps) == 1
         made = await self._deposits.take(
-            _pieces_of(content), about, remember=remember, gather=gather if is_alone else None
+            _pieces_of(content),
+            about,
+            remember=partial(self._link_new, plan, step, ids),
+            keep=partial(self._keep, plan, step, ids=ids),
+            gather=self._parts.turns.gather if len(plan.steps) == 1 else None,
         )
         await self._end_denials(about)
         return made

@@ -258,7 +258,7 @@ class Knowledge:
         assert entry is not None, "the caller has found the record"
         if not self._member or acts_for(self._member, entry.custodian, self._state) or self._has_copy(record, entry):
             with suppress(SealError):
-                return self.kept(record).known
+                return self._facts(record, entry, self._data_keys.describe(record, entry.pointer, entry.commitment))
         together = self._links(entry.patient).together(self._state, record)
         if not (marks := marks_in(entry.tags)) and not together:
             return None
@@ -271,16 +271,17 @@ class Knowledge:
     def kept(self, record: bytes) -> KeptRecord:
         """Return the location of a record, and what this member knows about it.
 
-        Categories and labels that a correction adds also count for the corrected record. Otherwise the old version
-        would stay readable.
-
         Raises:
             SealError: this member does not keep the record.
         """
-        state, data_keys = self._state, self._data_keys
-        entry = RECORDS.get(state, record)
+        entry = RECORDS.get(self._state, record)
         assert entry is not None, "the caller has found the record"
-        location = data_keys.locate(record, entry.pointer, entry.commitment)
+        location = self._data_keys.locate(record, entry.pointer, entry.commitment)
+        return KeptRecord(location, self._facts(record, entry, location))
+
+    def _facts(self, record: bytes, entry: RecordEntry, location: Location) -> RecordFacts:
+        """Categories and labels that a correction adds count too. Otherwise the old version would stay readable."""
+        state, data_keys = self._state, self._data_keys
         known, tags = [_known(entry, location)], dict.fromkeys(entry.tags)
         versions = load_versions(state, record)
         # Each correction is read from the disk, so only the newest 64 count.
@@ -298,14 +299,13 @@ class Knowledge:
         if tags:
             labels |= dict.fromkeys(group_tags(tags, key, labels))
         together = self._together(entry.patient, record)
-        more = replace(
+        return replace(
             join_kinds(known),
             labels=tuple(labels),
             together=together,
             suspected=suspected_tags(tags, key),
             marks=marks_to_cover(tags, key),
         )
-        return KeptRecord(location, more)
 
 
 def _known(entry: RecordEntry, location: Location) -> RecordFacts:

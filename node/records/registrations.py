@@ -208,6 +208,8 @@ class Registrations(Follower[bytes]):
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Settle what the ledger has decided, and submit the rest, oldest first."""
         height, may_submit = self._context.ledger.head.height, True
+        async with self._changing:
+            await self._remove_registered(key for key in keys if self._pending_at.get(key) != height)
         for key in keys:
             # Only a new block can change anything. During an outage, very many keys may be waiting.
             if self._pending_at.get(key) != height:
@@ -220,9 +222,7 @@ class Registrations(Follower[bytes]):
         """Carry out the ledger's decision. Return False if there is none."""
         owed = self._owed[key]
         if RECORDS.get(self._context.state, owed.records[0]):
-            with synced_later():  # If the row comes back, it is settled again.
-                await in_thread(self._rows.remove, key)
-            self._forget(key)
+            await self._remove_registered([key])
         elif owed.refusal:
             if self._context.ledger.head.header.time_ms > owed.refused_ms + REFUSED_DAYS * _DAY_MS:
                 await self._give_up(key)
@@ -231,6 +231,15 @@ class Registrations(Follower[bytes]):
         else:
             return False
         return True
+
+    async def _remove_registered(self, keys: Iterable[bytes]) -> None:
+        """Remove those of some registrations that the ledger has, in one transaction."""
+        state = self._context.state
+        if done := [key for key in keys if key in self._owed and RECORDS.get(state, self._owed[key].records[0])]:
+            with synced_later():  # If a row comes back, it is settled again.
+                await in_thread(self._rows.remove, *done)
+        for key in done:
+            self._forget(key)
 
     async def _give_up(self, key: bytes) -> None:
         """Destroy refused records, unless they were registered after the backup that this store comes from."""

@@ -156,7 +156,8 @@ class SearchIndex(Follower[bytes]):
         entry, days = self._entry(line.record), line.years
         # Without the key of a predecessor, the years on the ledger are all that is known.
         with suppress(SealError):
-            days = span_of_days(*read_details(entry, self._held.locate(line.record, entry)).days)
+            location = self._held.data_keys.describe(line.record, entry.pointer, entry.commitment)
+            days = span_of_days(*read_details(entry, location).days)
         line.days = days
 
     def read_facts(self, line: Line) -> SearchFacts:

@@ -3,6 +3,7 @@
 It must not import ``parts`` or ``supervision``: they load libp2p and the rest of a node.
 """
 
+import gc
 import logging
 import signal
 import time
@@ -75,6 +76,8 @@ def run(
     """
     set_up_logs(log_level, log_format)
     share_interpreter()
+    # A page has thousands of objects that live until it is sent. Python would search them after each 700.
+    gc.set_threshold(50_000)
     certificate = _certificate("--certificate", front.certificate, front.key) if front.certificate else None
     if not (certificate or front.proxies or is_loopback(host)):
         log.warning("any machine can send tokens unencrypted to %s; use --certificate, or --proxy", host)

@@ -32,7 +32,7 @@ class _Lines(logging.Formatter):
 
 
 def _on_one_line(message: str) -> str:
-    return "".join(c if c.isprintable() else "?" for c in message)
+    return message if message.isprintable() else "".join(c if c.isprintable() else "?" for c in message)
 
 
 class _Json(logging.Formatter):

@@ -185,6 +185,12 @@ class DataKeys:
                 return copy
         return self.open_pointer(pointer, commitment)
 
+    def describe(self, record: bytes, pointer: bytes, commitment: bytes) -> Location:
+        """Like ``locate``, for a caller that needs only details and size. A custodian reads no row for them."""
+        with suppress(SealError):
+            return self.open_pointer(pointer, commitment)
+        return self.locate(record, pointer, commitment)
+
     def seal_pointer(self, location: Location, commitment: bytes) -> bytes:
         """Return the pointer of a new record. It stays open in memory, because the index for searches needs it soon."""
         pointer = seal_pointer(self._public, location, commitment)

@@ -74,6 +74,7 @@ class _Group:
 
 class _Thread(local):
     group: _Group | None = None
+    seen: dict[str, bytes | None] | None = None
 
 
 class Store:
@@ -107,6 +108,13 @@ class Store:
         """
         if (group := self._thread.group) and name in group.changes:
             return group.changes[name]
+        if (seen := self._thread.seen) is None:
+            return self._row_or_file(name)
+        if name not in seen:
+            seen[name] = self._row_or_file(name)
+        return seen[name]
+
+    def _row_or_file(self, name: str) -> bytes | None:
         has_files, content = self.has_files, self._row(name)
         if content is None and has_files:
             with store_errors():
@@ -114,6 +122,15 @@ class Store:
                 in_file, content = self._file(name), self._row(name)
             return in_file if content is None else content
         return content
+
+    @contextmanager
+    def reading_once(self) -> Iterator[None]:
+        """Let this thread read each row once, and look once whether the files are in place. It must not write."""
+        self._thread.seen = {}
+        try:
+            yield
+        finally:
+            self._thread.seen = None
 
     def items(self, kind: str) -> Iterator[tuple[str, bytes]]:
         """Yield the names and contents of one kind, in no order. A row that changes meanwhile may come twice."""
@@ -200,27 +217,29 @@ class Store:
 
     def _tagged(self, wanted: str | bytes) -> tuple[str, bytes] | None:
         """Return the row with a name or a tag."""
-        failed = None
+        with self._reading:
+            if self._files and (self._thread.seen or self._files.are_in_place()):
+                return self._tagged_in(self._files, wanted)
         with self._for_reading() as files:
-            while files:
-                tag = tag_of(files.keys.index_key, wanted) if isinstance(wanted, str) else wanted
-                found = files.reader.execute("SELECT slot, sealed FROM items WHERE tag = ?", (tag,)).fetchall()
-                if not found:
-                    self._check_absence(files, tag)
-                    break
-                slot, sealed = found[0]
-                try:
-                    row = open_row(files.keys.key(slot), sealed)
-                except RowDamagedError:
-                    # It may have been replaced, and its key overwritten, between the two reads.
-                    if slot == failed:
-                        check_index_at(files.reader, tag)
-                        raise
-                    failed = slot
-                    continue
-                if isinstance(wanted, str) and row[0] != wanted:
-                    raise DatabaseDamagedError("the index of the store leads to another row")
-                return row
+            return self._tagged_in(files, wanted) if files else None
+
+    def _tagged_in(self, files: StoreFiles, wanted: str | bytes) -> tuple[str, bytes] | None:
+        tag, failed = tag_of(files.keys.index_key, wanted) if isinstance(wanted, str) else wanted, None
+        while found := files.reader.execute("SELECT slot, sealed FROM items WHERE tag = ?", (tag,)).fetchall():
+            slot, sealed = found[0]
+            try:
+                row = open_row(files.keys.key(slot), sealed)
+            except RowDamagedError:
+                # It may have been replaced, and its key overwritten, between the two reads.
+                if slot == failed:
+                    check_index_at(files.reader, tag)
+                    raise
+                failed = slot
+                continue
+            if isinstance(wanted, str) and row[0] != wanted:
+                raise DatabaseDamagedError("the index of the store leads to another row")
+            return row
+        self._check_absence(files, tag)
         return None
 
     def _check_absence(self, files: StoreFiles, tag: bytes) -> None:
@@ -365,8 +384,11 @@ class Store:
         """Call a function. If it finds the database damaged, build that again, and repeat the call."""
         repairs = self._repairs
         try:
-            with store_errors():
+            try:
                 return call(*arguments)
+            except (OSError, sqlite3.Error):
+                with store_errors():  # Entering it for each row would take as long as the query.
+                    raise
         except DatabaseDamagedError as error:
             # After a failure, only ``check_database`` tries again, because each attempt reads the whole database.
             if self._unrepaired:
@@ -587,9 +609,9 @@ class SecretRows:
         """Store a content, which must not be empty or all zeros. An earlier one is destroyed within a minute."""
         self.store.change({self._name(name): content})
 
-    def remove(self, name: bytes) -> None:
-        """Remove a row. It is destroyed within a minute."""
-        self.store.change({self._name(name): None})
+    def remove(self, *names: bytes) -> None:
+        """Remove rows. They are destroyed within a minute."""
+        self.store.change(dict.fromkeys(map(self._name, names)))
 
     def erase(self, *names: bytes) -> None:
         """Remove rows, and destroy them and their earlier contents now."""

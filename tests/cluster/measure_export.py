@@ -60,7 +60,7 @@ async def store(network, patients, count):
         )
         for group in await deposits.plan(patient.key, [about] * count):
             some = [next(left) for _ in group.planned]
-            await deposits.take_together(group, [about] * len(some), some, trio.lowlevel.checkpoint)
+            await deposits.take_together(group, [about] * len(some), some, lambda: None)
         if number % 10 == 0 or number == len(patients):
             chain.order_held()
     chain.is_holding = False

@@ -8,11 +8,12 @@ import pytest
 import trio
 
 from caretrace.keys import encryption
-from caretrace.protocol.access import RequestReads
+from caretrace.protocol.access import RequestReads, ServeReads
 from caretrace.protocol.consent import Exclude, Grant
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import derived_id
 from node.contracts.entries import ACCESSES
+from node.execution.includable import select
 from node.gateway import token_socket
 from node.logins.confirmations import OwedConfirmations
 from node.logins.messages import READINGS, ReadingRequest, Readings
@@ -25,7 +26,7 @@ from tests.support.fhir_gateways import DID, LABORATORY, PIA, Hospital, code_of,
 from tests.support.live_node import DirectPeers, LiveChain
 from tests.support.patience import PATIENCE_S
 from tests.support.provisions import provision
-from tests.support.small_ledger import Actor
+from tests.support.small_ledger import Actor, service
 
 OF_SOUTH = provision(members=("south",), purposes=("TREAT",))
 SEARCH = f"/Observation?patient.identifier={DID['value']}"
@@ -111,8 +112,8 @@ async def test_a_read_takes_one_request_to_the_node_and_one_block(owed, north, s
     assert read.json()["identifier"][0]["value"] == "1"
     assert blocks_after(chain, height) == [["access.request/2", "access.served"]]
     assert requests_in(counts) == {"POST /readings": 1}
-    # The data key before and after the block, and the reader's copy of the key. The pointer is still in memory.
-    assert counts["seals"] == 3
+    # The data key, and the reader's copy of it. The pointer is still in memory.
+    assert counts["seals"] == 2
 
 
 async def test_no_key_leaves_before_the_shared_block_or_after_a_revocation_in_it(owed, north, south, chain) -> None:
@@ -391,15 +392,74 @@ async def test_groups_that_a_page_sends_at_once_leave_no_refusal_when_a_consent_
     assert [len(each.arguments.records) for each in calls if each.method.name == "access.request/2"] == [3, 1]
 
 
-async def test_a_transaction_of_results_is_written_in_two_transactions_of_the_store(north, nodes) -> None:
+@pytest.mark.parametrize(
+    ("chain", "blocks"),
+    [(4, [["access.request/2"], ["access.served/2"]]), (5, [["access.request/2", "access.served/2"]])],
+    indirect=["chain"],
+)
+async def test_a_group_is_served_without_its_damaged_record_and_from_version_5_on_in_one_block(
+    owed, north, south, chain, nodes, blocks
+) -> None:
+    names = await file(north, await north.create_patient("N-1"), range(3))
+    chain.grant(PIA, OF_SOUTH)
+    get, node = await login(south), nodes["north"]
+    damaged = IdKind.RECORD.parse(names[2].rpartition("/")[2])
+    node.store.change({row_of(node.held.kept(damaged).location.blob): b"other bytes"})
+    height = chain.kept.head.height
+
+    page = (await get(SEARCH)).json()
+
+    assert sorted(each["search"]["mode"] for each in page["entry"]) == ["match", "match", "outcome"]
+    assert blocks_after(chain, height) == blocks
+    assert len(transactions_at(chain.kept, chain.kept.head.height)[-1].arguments.accesses) == 2
+
+
+@pytest.mark.parametrize("chain", [5], indirect=True)
+async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_revocation(
+    owed, north, south, chain, nodes, monkeypatch
+) -> None:
+    await file(north, await north.create_patient("N-1"), range(3))
+    consent, reader = chain.grant(PIA, OF_SOUTH), nodes["south"].reader
+    get, fetch = await login(south), reader.fetch_keys
+
+    async def after_revocation(*arguments: Any, **options: Any) -> Any:
+        chain.revoke(PIA, consent)
+        return await fetch(*arguments, **options)
+
+    monkeypatch.setattr(reader, "fetch_keys", after_revocation)
+
+    assert code_of((await get(SEARCH)).json()) == "consent.denied"
+
+
+@pytest.mark.parametrize("chain", [5], indirect=True)
+async def test_a_primary_puts_a_serving_behind_its_request_and_a_second_one_is_refused(north, chain) -> None:
+    names, ben = await file(north, await north.create_patient("N-1"), range(2)), Actor("ben")
+    chain.enrol(ben)
+    chain.grant(PIA, OF_SOUTH)
+    records = tuple(IdKind.RECORD.parse(each.rpartition("/")[2]) for each in names)
+    request = chain.sign("access.request/2", RequestReads(records, "TREAT"), [ben], "south")
+    first, second = derived_id(request.id, 0), derived_id(request.id, 1)
+    servings = [
+        chain.sign("access.served/2", ServeReads(each), [service("north")], "north")
+        for each in ((second,), (first, second))
+    ]
+
+    included = select([*servings, request], chain.kept, chain.genesis, chain.time_ms + 1).included
+
+    assert included == (request, *servings)
+    assert [each.code for each in chain.order(*included)] == ["ok", "ok", "access.already_served"]
+    assert ACCESSES.get(chain.kept.state, first).served_height is None
+
+
+async def test_a_transaction_of_results_is_written_in_one_transaction_of_the_store(north, nodes) -> None:
     patient, store = await north.create_patient("N-1"), nodes["north"].store
     await file(north, patient, range(1))
     before = store.writes
 
     await file(north, patient, range(1, 21))
 
-    # The facts, and then keys, contents and the call. A third one removes the call after its commit.
-    assert store.writes - before <= 3
+    # The second one notes the number by which the sender has named the patient.
+    assert store.writes - before <= 2
 
 
 async def test_a_post_takes_two_requests_to_the_node(north, counts) -> None:
