@@ -78,6 +78,7 @@ from node.api.replies import (
     TypedId,
     hint_of,
     not_found,
+    patient_stamp,
     person,
     reply,
     typed,
@@ -622,6 +623,9 @@ DryRun = Annotated[bool, Query(description="with several: decide, and store noth
 Again = Annotated[tuple[str, ...], Query(max_length=64, description="erased records (r-…) that must be added again")]
 Basis = Annotated[str, Query(max_length=32, description="the law that requires again")]
 By = Annotated[str, Query(max_length=128, description="the person who decides this, for the hospital's own log")]
+Stamp = Annotated[
+    str, Query(max_length=160, description="from the gateway, for patient: 412 if the patient's numbers have changed")
+]
 NamedBy = Annotated[
     tuple[str, ...], Query(max_length=64, description="the hospital's numbers by which the sender knows the patient")
 ]
@@ -678,6 +682,7 @@ class NewRecords:
         basis: Basis = "",
         by: By = "",
         number: NamedBy = (),
+        stamp: Stamp = "",
         wait: Wait = 0,
     ) -> Reply[FiledRecord] | Reply[FiledRecords]:
         """Store the body in this member's vault, and register it as a record of the patient.
@@ -693,6 +698,7 @@ class NewRecords:
         or none.
         """
         system, wishes = _system(request, system), self._wishes(request, Wishes(go_on, dry_run, again, basis, by))
+        patient = await self._stamped(stamp, number) if stamp else patient
         if several:
             return await self._add_several(request, patient, system, wishes, number, wait)
         if dry_run or go_on:
@@ -706,6 +712,16 @@ class NewRecords:
         await self._filing.note_delivery([filed], number)
         note_loosening(by, amends, about.not_about, about.overrides)
         return _filed_reply(filed, await self._status(filed, wait))
+
+    async def _stamped(self, stamp: str, named_by: Sequence[str]) -> str:
+        """Return the DID in a ``patient_stamp`` that is still right."""
+        did, numbers = stamp.partition("/")[0], self._services.patient_numbers
+        known = await numbers.find_patient(did=person(did, "patient"))
+        is_same = known is not None and stamp == patient_stamp(did, known.id, known.numbers)
+        if not is_same or not all(map(numbers.may_identify, named_by)):
+            detail, hint = "the patient's numbers have changed", "look the patient up again"
+            raise ProblemError(412, "patient.unknown", detail, field="patient", hint=hint)
+        return did
 
     async def _add_several(
         self, request: Request, patient: str, system: str, wishes: Wishes, number: Sequence[str], wait_s: float

@@ -5,9 +5,10 @@ reason: the gateway writes it and ``record`` reads it.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from hashlib import sha256
 from typing import Annotated, Any, Generic, Literal, TypeVar
 
 import msgspec
@@ -247,6 +248,11 @@ async def read_body(request: Request, form: type[T]) -> T:
 STATED_BYTES_MAX = 16 << 20
 
 _Labels = Annotated[tuple[str, ...], msgspec.Meta(max_length=64)]
+
+
+def patient_stamp(did: str, patient_id: str, numbers: Iterable[str]) -> str:
+    """Name a patient together with what a sender remembers: the id of the Patient, and all numbers."""
+    return f"{did}/{sha256(msgspec.json.encode([patient_id, *sorted(numbers)])).hexdigest()}"
 
 
 class StatedRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):

@@ -34,7 +34,7 @@ from node.gateway.access import (
 from node.gateway.consent import Consents, Drafts
 from node.gateway.large_records import LargeRecords
 from node.gateway.own_log import has_only_events, take_events
-from node.gateway.people import create_patient, read_patient, search_patients, update_patient
+from node.gateway.people import RecentPatients, create_patient, read_patient, search_patients, update_patient
 from node.gateway.record import store_record, transact
 from node.gateway.requests import FORM, FhirRequest, Search, check_format, read_search, reply
 from node.gateway.searches import RecordSearches
@@ -88,11 +88,11 @@ def interactions(reading: Reading, consents: Consents) -> dict[Route, Handler]:
     def fhir(name: str, reveals: Reveals, body: Body = _PARAMETERS) -> Route:
         return Route(name, reveals=reveals, tokens=True, body=body)
 
-    searches = RecordSearches(reading)
+    searches, store = RecordSearches(reading), partial(store_record, RecentPatients())
     return {
         fhir("POST /fhir", Reveals.IDENTITY, _RESOURCES): transact,
-        fhir("POST /fhir/{type}", Reveals.IDENTITY, _RESOURCES): store_record,
-        fhir("PUT /fhir/{type}/{id}", Reveals.IDENTITY, _RESOURCES): store_record,
+        fhir("POST /fhir/{type}", Reveals.IDENTITY, _RESOURCES): store,
+        fhir("PUT /fhir/{type}/{id}", Reveals.IDENTITY, _RESOURCES): store,
         fhir("GET /fhir/{type}", Reveals.CONTENT): searches.search,
         fhir("GET /fhir/{type}/{id}", Reveals.CONTENT): reading.resource,
         fhir("GET /fhir/{type}/{id}/_history/{version}", Reveals.CONTENT): reading.resource,

@@ -4,9 +4,10 @@ Callers name patients by the hospital's own numbers. The node stores the DID for
 """
 
 import re
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
-from typing import Any
+from hashlib import sha256
+from typing import Any, TypeVar
 from urllib.parse import quote, unquote
 
 import msgspec
@@ -28,8 +29,11 @@ from node.gateway.requests import (
     read_resource,
     reply,
     searchset,
+    write_json,
 )
 
+T = TypeVar("T")
+_REMEMBERED_MAX = 4096
 _NUMBERS = "/v1/patient-numbers"
 _NUMBERS_MAX = 64
 _CONFIRM, _REASON = "x-caretrace-confirm", "x-caretrace-reason"
@@ -41,12 +45,14 @@ class Patient(msgspec.Struct, frozen=True):
     """A patient of this hospital: DID, id of the Patient resource, and numbers (``system|value``).
 
     ``named_by`` are the numbers by which a new record names the patient. If such a link is wrong, the record moves.
+    If the patient ``is_remembered`` from an earlier request, the node must check id and numbers again.
     """
 
     patient: str
     id: str = ""
     numbers: tuple[str, ...] = ()
     named_by: tuple[str, ...] = ()
+    is_remembered: bool = False
 
     def named(self, numbers: Sequence[str]) -> "Patient":
         """Return the patient as named by those of these numbers that are theirs."""
@@ -100,6 +106,40 @@ async def patient_of(asked: FhirRequest, named: Any) -> Patient:
     by_number = found.named([*identifiers_of(reference), unquote(text.partition(_BY_NUMBER)[2])])
     # The id of a Patient stands for all of its numbers.
     return found.named(found.numbers) if found.id and found.id in text and not by_number.named_by else by_number
+
+
+class RecentPatients:
+    """Remembers whom the references of single resources have named, so that a POST takes one request to the node."""
+
+    def __init__(self) -> None:
+        """Begin empty."""
+        self._patients: dict[bytes, Patient] = {}
+
+    async def use(self, asked: FhirRequest, named: Any, store: Callable[[Patient], Awaitable[T]]) -> T:
+        """Call ``store`` with the patient of a Reference. If it refuses an outdated one, call it with the right one."""
+        key = sha256(write_json(named)).digest()
+        if not (earlier := self._patients.get(key)):
+            return await store(await self._look_up(asked, named, key))
+        try:
+            return await store(msgspec.structs.replace(earlier, is_remembered=True))
+        except ProblemError as problem:
+            if problem.status >= 429:
+                raise
+            # The node refuses a stamp with 412. Release 0.6.0 knows none, and answers 400.
+            if (current := await self._look_up(asked, named, key)) == earlier and problem.status not in (400, 412):
+                raise
+        return await store(current)
+
+    async def _look_up(self, asked: FhirRequest, named: Any, key: bytes) -> Patient:
+        self._patients.pop(key, None)
+        found = await patient_of(asked, named)
+        # With both, the answer also depends on other patients' numbers, which the node does not check again.
+        has_both = "reference" in named and "identifier" in named
+        if found.named_by and not has_both:
+            self._patients[key] = found
+            if len(self._patients) > _REMEMBERED_MAX:
+                del self._patients[next(iter(self._patients))]
+        return found
 
 
 async def _patient_of(asked: FhirRequest, reference: Resource) -> Patient:

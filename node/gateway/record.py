@@ -26,6 +26,7 @@ from node.api.replies import (
     ProblemError,
     StatedRecord,
     hint_of,
+    patient_stamp,
 )
 from node.fhir.bundles import PART_TYPES, BundleEntry, bundle_labels, insert_parts
 from node.fhir.classification import (
@@ -41,9 +42,10 @@ from node.fhir.facts import RECORD_URN, facts_of, file_parts, referred_first
 from node.fhir.file_formats import parse_resource
 from node.fhir.people import PatientNames
 from node.fhir.search import DOCUMENT
-from node.gateway.people import Patient, patient_of, patients_of_entries
+from node.gateway.people import Patient, RecentPatients, patient_of, patients_of_entries
 from node.gateway.requests import (
     COMMA,
+    INLINE_BYTES_MAX,
     RECORD_ID,
     FhirRequest,
     Json,
@@ -324,7 +326,7 @@ class Draft:
         return 201 if is_created else 200, name, f"{self.kind}/{name}/_history/{made.version}"
 
 
-async def store_record(asked: FhirRequest) -> Response:
+async def store_record(patients: RecentPatients, asked: FhirRequest) -> Response:
     """Create or update a record of the resource's patient, and answer once the ledger has registered it."""
     (resource,) = await with_thread(asked.body, lambda: checked({asked.kind: read_resource(asked.body, asked.kind)}))
     if asked.interaction == "update":
@@ -333,10 +335,17 @@ async def store_record(asked: FhirRequest) -> Response:
     else:
         write = _read_create(asked.headers.get(IF_NONE_EXIST, ""))
     is_new = _is_said_to_be_new(asked.headers.get(NEW, ""))
-    patient = await patient_of(asked, resource.get(subject_of(asked.kind)))
-    draft = await trio.to_thread.run_sync(_drafted, asked, resource, patient, _names_of(asked, patient), write)
-    await _check_id(asked, draft)
-    made = await (_deposit_as_new(asked, draft) if is_new else _deposit_one(asked, draft, _LOOK_S))
+
+    async def store(patient: Patient) -> tuple[Draft, DepositResult]:
+        draft = await trio.to_thread.run_sync(_drafted, asked, resource, patient, _names_of(asked, patient), write)
+        await _check_id(asked, draft)
+        return draft, await (_deposit_as_new(asked, draft) if is_new else _deposit_one(asked, draft, _LOOK_S))
+
+    subject = resource.get(subject_of(asked.kind))
+    if len(asked.body) <= INLINE_BYTES_MAX:
+        draft, made = await patients.use(asked, subject, store)
+    else:  # A large resource must not be sent twice.
+        draft, made = await store(await patient_of(asked, subject))
     await _await_commit(asked, made)
     status, name, location = draft.answered(made)
     stated = next(iter(objects_in(resource, "meta")), {})
@@ -346,7 +355,7 @@ async def store_record(asked: FhirRequest) -> Response:
     headers |= {"x-caretrace-replaces": f"{asked.kind}/{made.replaced}"} if made.replaced else {}
     # A header may have only printable ASCII, and the reason of a parser may quote the file.
     headers |= {"x-caretrace-warning": re.sub(r"[^ -~]", "?", warning)} if (warning := draft.warning(made)) else {}
-    kept = resource | {"id": name, "meta": meta, subject_of(asked.kind): patient.reference}
+    kept = resource | {"id": name, "meta": meta, subject_of(asked.kind): draft.patient.reference}
     return created(asked, kept, status, headers, draft.words(made))
 
 
@@ -421,7 +430,7 @@ async def _deposit_one(asked: FhirRequest, draft: Draft, wait_s: int | None = No
     """
     stated = msgspec.structs.asdict(replace(draft, pairing=None).stated())
     query: Json = {name: "true" if value is True else value for name, value in stated.items() if value}
-    query |= {"patient": draft.patient.patient, "once": "true", "wait": wait_s}
+    query |= {"once": "true", "wait": wait_s}
     return decoded(await _send(asked, [draft], query, query.pop("content"), OCTETS), DepositResult)
 
 
@@ -436,13 +445,15 @@ async def _deposit_together(
         ProblemError: the node refuses one of them.
     """
     listed = list(drafts.values())
-    query = {"patient": listed[0].patient.patient, "several": "true", "dry_run": "true" if is_dry else None}
+    query = {"several": "true", "dry_run": "true" if is_dry else None}
     body = msgspec.msgpack.encode([draft.stated(name) for name, draft in drafts.items()])
     return decoded(await _send(asked, listed, query, body, MSGPACK), _DepositResults).records
 
 
 async def _send(asked: FhirRequest, drafts: Sequence[Draft], query: Query, body: bytes, media_type: str) -> Answer:
-    query = {**query, "number": list(drafts[0].patient.named_by)}
+    patient = drafts[0].patient
+    stamp = patient_stamp(patient.patient, patient.id, patient.numbers) if patient.is_remembered else ""
+    query = {**query, "patient": "" if stamp else patient.patient, "stamp": stamp, "number": list(patient.named_by)}
     at_once = AT_ONCE_MAX if asked.who.is_person else WRITES_AT_ONCE_MAX
     answer = await asked.node.send(asked.token, "POST", "/v1/records", query, body, media_type, at_once=at_once)
     if answer.status < 300:

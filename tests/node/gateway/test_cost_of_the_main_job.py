@@ -12,12 +12,13 @@ from caretrace.protocol.access import RequestReads, ServeReads
 from caretrace.protocol.consent import Exclude, Grant
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import derived_id
-from node.contracts.entries import ACCESSES
+from node.contracts.entries import ACCESSES, RECORDS
 from node.execution.includable import select
 from node.gateway import token_socket
 from node.logins.confirmations import OwedConfirmations
 from node.logins.messages import READINGS, ReadingRequest, Readings
 from node.member.custodian import PeerUnreachableError, WithheldError
+from node.people.patient_names import Cause
 from node.records import access as custody
 from node.records import fact_index, filing_plan
 from node.records.held_records import transactions_at
@@ -462,13 +463,43 @@ async def test_a_transaction_of_results_is_written_in_one_transaction_of_the_sto
     assert store.writes - before <= 2
 
 
-async def test_a_post_takes_two_requests_to_the_node(north, counts) -> None:
+async def test_a_post_takes_one_request_to_the_node_once_its_patient_was_looked_up(north, counts) -> None:
     patient = await north.create_patient("N-1")
     counts.clear()
 
-    await north.ask(LABORATORY, "POST", "/Observation", 201, json=result(patient, 0))
+    for number in range(3):
+        await north.ask(LABORATORY, "POST", "/Observation", 201, json=result(patient, number))
 
-    assert requests_in(counts) == {"GET /v1/patient-numbers": 1, "POST /v1/records": 1}
+    assert requests_in(counts) == {"GET /v1/patient-numbers": 1, "POST /v1/records": 3}
+
+
+async def test_a_post_follows_a_number_that_was_moved_since_the_last_one(north, chain, nodes) -> None:
+    await north.create_patient("N-1")
+    numbers, other = nodes["north"].patient_numbers, Actor("other patient")
+    chain.register(other)
+    number = next(each for each in numbers.numbers_of(PIA.key) if each.endswith("N-1"))
+
+    async def patient_of_post(place: int) -> bytes:
+        sent = result("", place) | {"subject": {"reference": f"Patient?identifier={number}"}}
+        made = await north.ask(LABORATORY, "POST", "/Observation", 201, json=sent)
+        return RECORDS.get(chain.kept.state, IdKind.RECORD.parse(made["id"])).patient
+
+    first = await patient_of_post(0)
+    await numbers.link(other.key, [number], Cause(chain.time_ms, "desk", "mixed up"))
+
+    assert (first, await patient_of_post(1)) == (PIA.key, other.key)
+
+
+async def test_a_node_that_knows_no_stamps_gets_the_post_again(north, monkeypatch) -> None:
+    patient, exchange = await north.create_patient("N-1"), token_socket.Connections.exchange
+
+    def without_stamp(self, method: str, target: str, *rest: object) -> Any:
+        return exchange(self, method, target.replace("stamp=", "unknown="), *rest)
+
+    monkeypatch.setattr(token_socket.Connections, "exchange", without_stamp)
+    answers = [await north.send(LABORATORY, "POST", "/Observation", json=result(patient, each)) for each in range(2)]
+
+    assert [each.status_code for each in answers] == [201, 201]
 
 
 async def test_filing_opens_no_more_seals_for_a_long_file(north, counts, monkeypatch) -> None:
