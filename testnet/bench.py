@@ -279,6 +279,13 @@ class Plan:
     help="What to measure; records is all but transactions.  [everything]",
 )
 @click.option(
+    "--chart-times",
+    type=click.IntRange(1, 100),
+    default=1,
+    show_default=True,
+    help="Multiply the 750 records of the cases chart and distant.",
+)
+@click.option(
     "--history",
     default=3000,
     show_default=True,
@@ -310,6 +317,7 @@ def bench(
     *,
     cases: tuple[str, ...],
     history: int,
+    chart_times: int,
     base_port: int | None,
     node_count: int,
     engine: EngineName,
@@ -345,7 +353,8 @@ def bench(
             some = [each for each in of_records if (each == DISTANT) == is_relayed]
             if some and not fields["divergence"]:
                 with network(place / name, has_gateways=True, is_relayed=is_relayed) as cluster:
-                    fields[RECORDS] = fields.get(RECORDS, {}) | MainJob(cluster, history).run(some, _tell)
+                    job = MainJob(cluster, history, chart_times)
+                    fields[RECORDS] = fields.get(RECORDS, {}) | job.run(some, _tell)
                     fields["divergence"] = _settle([Node(each.name, each.socket, 30.0) for each in cluster.places])
         if TRANSACTIONS in cases and not fields["divergence"]:
             with network(place / "t" if of_records else place, has_gateways=False) as cluster:

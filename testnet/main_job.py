@@ -206,10 +206,11 @@ def _drive(clients: Sequence[FhirClient], count: int, send: Callable[[FhirClient
 class MainJob:
     """Runs the cases on a new test network with gateways. Each method of a case returns its figures."""
 
-    def __init__(self, cluster: Cluster, history: int) -> None:
-        """``history`` is the number of records of the patient with a long file."""
+    def __init__(self, cluster: Cluster, history: int, chart_times: int = 1) -> None:
+        """``history`` counts the records of the patient with a long file. ``chart_times`` multiplies ``CHART``."""
         self._cluster = cluster
         self._history = history
+        self._chart_counts = {kind: count * chart_times for kind, count in CHART.items()}
         self._custodian, self._reading, *_ = cluster.places
         self._node = Node(self._custodian.name, self._custodian.socket, _TIMEOUT_S)
         self._charts = new_charts(self._cluster, PATIENTS)
@@ -280,7 +281,7 @@ class MainJob:
     def _chart(self, after_filing: Callable[[], object]) -> Figures:
         (chart,) = new_charts(self._cluster, 1)
         with closing(_laboratory(self._cluster)) as laboratory:
-            for kind, count in CHART.items():
+            for kind, count in self._chart_counts.items():
                 self._file(laboratory, chart, kind, count)
         login = self._physician(0)
         after_filing()
@@ -288,8 +289,8 @@ class MainJob:
         def search(kind: str) -> None:
             with closing(FhirClient(login.base, login.token)) as client:
                 found = client.count(f"/{kind}?_count=200&patient.identifier={chart.did}")
-            if found != CHART[kind]:
-                raise _failed(f"a search found {found} of {CHART[kind]} resources of the type {kind}")
+            if found != self._chart_counts[kind]:
+                raise _failed(f"a search found {found} of {self._chart_counts[kind]} resources of the type {kind}")
 
         def search_all() -> Figures:
             first, *others = CHART
@@ -298,7 +299,7 @@ class MainJob:
                 list(pool.map(search, others))
             return {}
 
-        return self._measure(sum(CHART.values()), search_all, is_read=True)
+        return self._measure(sum(self._chart_counts.values()), search_all, is_read=True)
 
     def history(self) -> Figures:
         """After a restart, file a result and search for allergies: in a long file, and in one with a tenth of it."""
