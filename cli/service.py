@@ -1,18 +1,23 @@
-"""The systemd services of the node and the gateway, for the commands that set a hospital up."""
+"""How the commands that set a hospital up run node and gateway: as services of systemd, or in the background."""
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
+import sys
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
 from caretrace.client.errors import CareTraceError
-from caretrace.client.locator import path_from
+from caretrace.client.locator import path_from, pid_holding
+from cli.home import end_holder, start_holding
 from cli.session import home_of
 from node.config import Home
 
 NODE, GATEWAY = "caretrace", "caretrace-gateway"
+_STOP_S = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +55,36 @@ class Service:
     def drop_in(self, name: str) -> Path:
         """Return the place for a drop-in of this service."""
         return Path(_run("systemd-path", "systemd-system-conf").strip()) / f"{self.name}.service.d" / name
+
+
+@dataclass(frozen=True, slots=True)
+class Background:
+    """A command of this program that outlives the terminal, where no service is installed."""
+
+    pid_file: Path
+    log: Path
+
+    @classmethod
+    def of_node(cls, home: Home) -> "Background":
+        """Return the process of a home's node."""
+        return cls(home.pid_file, home.path / "node.log")
+
+    def restart(self, words: Sequence[str]) -> None:
+        """End the process if it runs, and start it with these arguments."""
+        self.pid_file.parent.mkdir(mode=0o700, exist_ok=True)
+        end_holder(self.pid_file, _STOP_S)
+        with self.log.open("ab") as log:
+            start_holding(self.pid_file, [sys.executable, "-P", "-m", "cli.main", *words], log, self.log.parent)
+        self._note.write_text(shlex.join([str(pid_holding(self.pid_file)), *words]), "utf-8")
+
+    def words(self) -> list[str]:
+        """Return the arguments of the running process; none if it has ended, or was started in another way."""
+        noted = shlex.split(self._note.read_text("utf-8")) if self._note.exists() else []
+        return noted[1:] if noted[:1] == [str(pid_holding(self.pid_file))] else []
+
+    @property
+    def _note(self) -> Path:
+        return self.pid_file.with_suffix(".started")
 
 
 def installed(name: str) -> Service | None:

@@ -3,14 +3,14 @@
 import os
 from pathlib import Path
 
-from caretrace.client.locator import Locator, path_from
+from caretrace.client.locator import Locator, path_from, usual_home
 from caretrace.client.session import Session
 from node.config import Home, load_config
 
 
 def home_of(option: Path | None) -> Home:
     """Return the home that an operator's command works on: ``--home``, ``$CARETRACE_HOME``, ``~/.caretrace``."""
-    return Home(option or path_from("CARETRACE_HOME") or Path("~/.caretrace").expanduser())
+    return Home(option or path_from("CARETRACE_HOME") or usual_home())
 
 
 def home_of_node(session: Session) -> Home:

@@ -124,7 +124,7 @@ class Locator:
         home = self.home_option or path_from("CARETRACE_HOME") or wallet_home
         if home is None and self.testnet:
             return next(iter(self.testnet.homes.items()))
-        home = home or Path("~/.caretrace").expanduser()
+        home = home or usual_home()
         return str(home), home
 
     def _home_of(self, name: str) -> Path:
@@ -174,6 +174,12 @@ class Locator:
         except ValueError as error:
             raise CareTraceError("config.damaged", f"{path}: {error}") from None
         return (home / (os.environ.get("CARETRACE_SOCKET") or str(settings.get("socket", "run/node.sock")))).absolute()
+
+
+def usual_home() -> Path:
+    """Return ``~/.caretrace``, or the home to which it links: a service's user cannot pass through root's folder."""
+    path = Path("~/.caretrace").expanduser()
+    return path.resolve() if os.path.islink(path) and os.path.isdir(path) else path
 
 
 def path_from(variable: str) -> Path | None:

@@ -31,6 +31,7 @@ from cli.founding.newcomer import Newcomer
 from cli.founding.spoken_words import NUMBER_BYTES, promise_of, words_of
 from cli.home import Card, as_owner
 from cli.questions import ask_until_valid, say
+from node.config import is_multiaddr
 from node.proxy import proxy_of
 
 _FETCH_S = 600.0
@@ -57,7 +58,7 @@ def host_founding(me: Newcomer, count: int, write_draft: Callable[[Sequence[Card
         words = words_of(terms.content, terms.promises, numbers)
         meeting.tell_all(Numbers(numbers))
         draft = with_signature(draft, name, _signature(me, draft, words, yes=yes))
-        for guest, consent in meeting.collect(Consent).items():
+        for guest, consent in meeting.collect(Consent, is_last=True).items():
             draft = with_signature(draft, guest, consent.signature)
         founded = Founded(draft.render(), tuple(each.card.name for each in hellos if each.votes))
         _store(me, founded)
@@ -76,6 +77,7 @@ def join_founding(me: Newcomer, invitation: Invitation, *, yes: bool) -> Founded
         line = meeting.lines.call(invitation.address, invitation.node_key, proxy_of(me.home, me.config))
         meeting.names[line] = "the inviting hospital"
         meeting.send(line, _hello(me, number))
+        say("Connected. Waiting for the other founders.")
         first: Terms | Founded = meeting.expect(Terms | Founded, _show_news)  # type: ignore[arg-type]
         if isinstance(first, Terms):
             draft = Draft(first.content, check_body(first.content), {})
@@ -127,9 +129,17 @@ def _gather(meeting: Meeting, own: Hello, count: int) -> list[Hello]:
 def _objection(meeting: Meeting, line: int, card: Card, present: Sequence[Card]) -> str:
     if any(card.name == each.name for each in present):
         return f"the name {card.name} is taken"
+    if not card.addresses or not all(map(is_multiaddr, card.addresses)) or len(card.roles) != 1:
+        return f"the card of {card.name} has no valid address or role"
+    if twin := next((each for each in present if _marks(each) & _marks(card)), None):
+        return f"{card.name} has the address or a key of {twin.name}"
     if not meeting.lines.leads_to(line, card.member().node_key):
         return f"the card of {card.name} has the key of another machine"
     return ""
+
+
+def _marks(card: Card) -> set[str]:
+    return {*card.addresses, card.organisation_key, card.node_key, card.service_key, card.encryption_key}
 
 
 def _signature(me: Newcomer, draft: Draft, words: str, *, yes: bool) -> bytes:

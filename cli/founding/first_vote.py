@@ -46,7 +46,8 @@ def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
     if has_upgraded:
         lines.append(f"The network follows protocol version {RELEASED}.")
     elif versions:
-        lines.append(f"Vote for protocol version {versions[0]}: caretrace members propose upgrade {versions[0]}")
+        lines.append(f"The founders must still vote for protocol version {versions[0]}. One of them proposes it:")
+        lines.append(f"  caretrace members propose upgrade {versions[0]} --key {me.organisation_key}")
     summary = Summary(
         sentence, body="\n".join(lines + me.advice(has_started=starts)), mark=Mark.WARNING if reasons else Mark.GOOD
     )
@@ -99,6 +100,9 @@ def _await_decision(session: Session, me: Newcomer, version: int, *, votes: bool
     while time.monotonic() < deadline:
         proposals = session.node.get("/v1/proposals", ProposalPage).proposals
         proposal = next((each for each in proposals if _is_upgrade(each, version)), None)
+        # Attack: the proposer names a day in the far future, and the others approve it unseen.
+        if proposal and datetime.fromisoformat(str(proposal.change.at)).timestamp() > time.time() + _PATIENCE_S:
+            raise CareTraceError("founding.no_upgrade", f"it is proposed only for {proposal.change.at}")
         if proposal and proposal.status == "accepted":
             return proposal
         if proposal and proposal.status != "open":

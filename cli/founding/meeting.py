@@ -110,6 +110,7 @@ class Meeting:
         self.lines = lines
         self.names: dict[int, str] = {}
         self.deadline = time.monotonic() + PATIENCE_S
+        self._postponed: list[tuple[int, Message | None]] = []
 
     def send(self, line: int, message: Message) -> None:
         """Send a message on one line."""
@@ -131,6 +132,8 @@ class Meeting:
         Raises:
             CareTraceError: the time is over.
         """
+        if self._postponed:
+            return self._postponed.pop(0)
         try:
             line, data = self.lines.receive(self.deadline - time.monotonic())
         except TimeoutError:
@@ -141,16 +144,24 @@ class Meeting:
             self.refuse(line, "a message could not be read; do all use the same release of CareTrace?")
             return line, None
 
-    def collect(self, kind: type[M], on_news: Callable[[News], None] = lambda _: None) -> dict[str, M]:
+    def collect(
+        self, kind: type[M], on_news: Callable[[News], None] = lambda _: None, *, is_last: bool = False
+    ) -> dict[str, M]:
         """Return the next message of each participant.
+
+        After the last one, a participant may lose the line and call again. ``receive`` reports that afterwards.
 
         Raises:
             CareTraceError: one has left, has stopped the meeting, or has sent something else.
         """
         collected: dict[str, M] = {}
+        postponed: list[tuple[int, Message | None]] = []
         while len(collected) < len(self.names):
             line, message = self.receive()
-            if line not in self.names:
+            returns = isinstance(message, Hello) and message.card.name in collected
+            if is_last and (returns or (message is None and self.names.get(line) in collected)):
+                postponed.append((line, message))
+            elif line not in self.names:
                 if isinstance(message, Hello):
                     say(f"{message.card.name} was sent away: all seats are taken.")
                 self.refuse(line, "all seats are taken; ask who is on the list")
@@ -164,6 +175,7 @@ class Meeting:
                 )
             else:
                 raise stopped(f"the connection to {self.names[line]} has ended")
+        self._postponed += postponed
         return collected
 
     def expect(self, kind: type[M], on_news: Callable[[News], None] = lambda _: None) -> M:
@@ -192,11 +204,12 @@ def compare_words(words: str, *, is_waived: bool) -> None:
         CareTraceError: they differ.
     """
     say(f"Read these words aloud:  {words}")
-    if not is_waived and not agrees("Does everybody on the call see the same words?", "yes or no in a terminal"):
-        hint = "if they differed, somebody may have interfered. Begin again with a new invitation"
+    if not is_waived and not agrees("Do you know each name, and do all see the same words?", "yes or no in a terminal"):
+        hint = "if words or names were wrong, somebody has interfered. Begin again, and keep the new invitation private"
         raise CareTraceError("founding.not_confirmed", "the words were not confirmed", hint=hint)
 
 
 def stopped(reason: str) -> CareTraceError:
     """Return the error that ends a meeting. The homes stay, so the same commands can be typed again."""
-    return CareTraceError("founding.stopped", reason, exit_code=Exit.REFUSED, hint="type the same command again")
+    hint = "type the command again; if the side that invites has begun again, use its new invitation"
+    return CareTraceError("founding.stopped", reason, exit_code=Exit.REFUSED, hint=hint)

@@ -2,7 +2,6 @@
 
 import os
 import secrets
-import sys
 import time
 from dataclasses import dataclass, field, fields
 from functools import update_wrapper
@@ -12,6 +11,7 @@ from typing import Any, Literal
 import click
 
 from caretrace.client.errors import CareTraceError, usage_error
+from caretrace.client.locator import usual_home
 from caretrace.client.session import Session
 from caretrace.client.wallet import organisation_key
 from caretrace.keys.keyfile import load_key_file
@@ -28,12 +28,11 @@ from cli.home import (
     listening_at,
     load_card,
     require_member_name,
-    start_holding,
 )
 from cli.options import FILE, FOLDER, Function, with_options
 from cli.passphrases import Passphrases
 from cli.questions import ask_until_valid, say
-from cli.service import Service, home_and_service
+from cli.service import Background, Service, home_and_service
 from cli.session import CommandLocator
 from node.config import Config, Home, is_multiaddr, load_config, multiaddr, parse_multiaddr
 
@@ -103,12 +102,12 @@ class Newcomer:
         if self.service:
             self.service.give(self.home.path)
             self.service.restart()
+            # So the operator's next commands find this node without --home.
+            if not os.path.lexists(link := usual_home()) and os.access(link.parent, os.W_OK):
+                link.symlink_to(self.home.path)
             return
-        self.home.run_folder.mkdir(mode=0o700, exist_ok=True)
-        command = [sys.executable, "-P", "-m", "cli.main", "start", "--home", str(self.home.path)]
-        command += ["--passphrase-file", str(self.passphrase_file)] if self.passphrase_file else []
-        with (self.home.path / "node.log").open("ab") as log:
-            start_holding(self.home.pid_file, command, log, self.home.path)
+        unlock = ["--passphrase-file", str(self.passphrase_file)] if self.passphrase_file else []
+        Background.of_node(self.home).restart(["start", "--home", str(self.home.path), *unlock])
 
     def advice(self, *, has_started: bool) -> list[str]:
         """Return what the operator must still do or know."""
@@ -123,7 +122,8 @@ class Newcomer:
             lines.append(f"Keep a copy of {self.passphrase_file}: a restored node needs it.")
         if self.organisation_key.exists():
             lines.append(f"Take {self.organisation_key} off this machine. It replaces all other keys.")
-        return [*lines, "Next: caretrace setup"]
+        is_found = home_and_service(None)[0] == self.home
+        return [*lines, "Next: caretrace setup" + ("" if is_found else f" {home_option(self.home.path)}")]
 
 
 def passphrase_file_of(home: Home, service: Service | None) -> Path:

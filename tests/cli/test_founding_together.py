@@ -7,7 +7,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import fields, replace
 from pathlib import Path
-from threading import current_thread
+from threading import Event, current_thread
 
 import msgspec
 import pytest
@@ -123,6 +123,9 @@ def test_mistakes_and_strangers_are_refused_and_the_host_keeps_waiting(call: Cal
         namesake = prepare(options_of(tmp_path / "other", "north"), signs=True)
         assert "the name north is taken" in failure(call.join(namesake, invitation))
         assert "another machine" in failure(call.join(replace(east, card=call.homes["west"].card), invitation))
+        for addresses, cause in ((("nowhere",), "no valid address"), ((invitation.address,), "or a key of north")):
+            card = msgspec.structs.replace(east.card, addresses=addresses)
+            assert cause in failure(call.join(replace(east, card=card), invitation))
         call.finish(host, invitation, "east", "west")
 
 
@@ -185,6 +188,27 @@ def test_a_founder_whose_line_broke_after_signing_fetches_the_genesis(
     call.join("east", invitation), call.join("west", invitation)
     call.hear("The connection to west has ended")
     until(call.homes["east"].home.genesis_file.exists)
+
+    call.finish(host, invitation, "west")
+
+
+def test_a_line_that_breaks_after_signing_does_not_stop_those_who_still_compare(
+    call: Call, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    expect, broken, is_back = meeting.Meeting.expect, ["west"], Event()
+
+    def expect_unless_broken(self: meeting.Meeting, kind: type, *rest: object) -> object:
+        if current_thread().name == "west" and not broken:
+            is_back.set()
+        if kind is meeting.Founded and current_thread().name in broken:
+            raise ConnectionError(broken.pop())
+        return expect(self, kind, *rest)
+
+    monkeypatch.setattr(meeting.Meeting, "expect", expect_unless_broken)
+    monkeypatch.setattr(meeting, "agrees", lambda *_: current_thread().name != "east" or is_back.wait(PATIENCE_S))
+    host, invitation = call.host()
+    call.join("east", invitation)
+    assert isinstance(call.join("west", invitation).exception(PATIENCE_S), ConnectionError)
 
     call.finish(host, invitation, "west")
 

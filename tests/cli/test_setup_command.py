@@ -25,6 +25,7 @@ from tests.support.program import Done, caretrace
 from tests.support.tls_front import make_certificate
 
 HOST = "fhir.north.example"
+TAKEN_PORT = 8443
 SETTINGS = '# Ask Kim first.\nname = "north"\nlisten = ["/ip4/127.0.0.1/tcp/1"]\n'
 
 
@@ -32,6 +33,7 @@ SETTINGS = '# Ask Kim first.\nname = "north"\nlisten = ["/ip4/127.0.0.1/tcp/1"]\
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A machine without systemd, with a home and a certificate."""
     monkeypatch.setenv("PATH", "")
+    monkeypatch.setattr(setup_parts, "dials", lambda _host, port: port == TAKEN_PORT)
     (tmp_path / "north/keys").mkdir(parents=True)
     (tmp_path / "north/config.toml").write_text(SETTINGS)
     make_certificate(tmp_path, HOST)
@@ -84,6 +86,12 @@ def test_a_certificate_for_another_host_is_not_saved(folder: Path) -> None:
     assert not (folder / "north.gateway").exists()
 
 
+def test_a_port_of_another_program_is_not_saved(folder: Path) -> None:
+    done = setup(folder, f"address --url {HOST}:{TAKEN_PORT} --certificate front.pem --key front.key")
+
+    assert (done.returncode, "another program listens" in done.stderr, "gateway" in saved(folder)) == (2, True, False)
+
+
 def test_a_script_is_told_which_option_answers_a_question(folder: Path) -> None:
     done = setup(folder, "")
 
@@ -103,6 +111,22 @@ def test_one_login_shows_the_roles_and_how_long_tokens_last(folder: Path, provid
     assert (gateway["roles"], gateway["offices"]) == ({"Arzt": "physician"}, {"Empfang": "desk"})
     assert gateway["token_minutes"] == 60
     assert (setup(folder, "login").returncode, saved(folder)["gateway"]) == (0, gateway)
+
+
+def test_people_are_named_singly_until_the_provider_states_groups(folder: Path, provider: OpenIdProvider) -> None:
+    provider.access_claims, provider.id_claims = None, {"caretrace_role": None}
+    provider.answers["/userinfo"] = {"sub": "staff-ito"}
+    typed = f"login --issuer {provider.issuer}/ --client-id {PAGES_CLIENT} --physician"
+
+    assert "kai means physician already" in setup(folder, f"{typed} staff-ito,kai --nurse kai").stderr
+    assert setup(folder, f"{typed} 'staff-ito; ben' --nurse kai").returncode == 0
+    assert saved(folder)["gateway"]["roles"] == {"staff-ito": "physician", "ben": "physician", "kai": "nurse"}
+    provider.answers["/userinfo"]["groups"] = ["Arzt"]
+    assert setup(folder, f"{typed} Arzt").returncode == 0
+    assert (saved(folder)["gateway"]["role_claim"], saved(folder)["gateway"]["roles"]) == (
+        "groups",
+        {"Arzt": "physician"},
+    )
 
 
 def test_a_secret_that_the_provider_accepts_only_in_the_body_is_sent_there(

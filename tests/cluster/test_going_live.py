@@ -1,6 +1,7 @@
 """Four hospitals type docs/operating/go-live.md with the installed package, beside real programs.
 
 The EHR is as strict as Epic. ``GO_LIVE_EHR`` chooses another of ``VENDORS``; ``test_vendors.py`` covers all of them.
+North and south log in at oidc-provider. East has LemonLDAP::NG with its defaults, and west lets it send groups.
 """
 
 import json
@@ -29,6 +30,7 @@ from tests.support.mock_systemd import install_systemd, stop_services
 from tests.support.patience import PATIENCE_S, until
 from tests.support.people_at_commands import Dialogue
 from tests.support.real_ehr import RealEhr, real_ehr
+from tests.support.real_lemonldap import LONG_SECRET, lemonldap, log_in_at_lemonldap
 from tests.support.real_provider import SECRET, log_in, real_provider
 from tests.support.real_servers import nginx, rsyslog_with
 from tests.support.source_tree import ROOT
@@ -43,6 +45,12 @@ STEPS = {part[0]: part for part in (ROOT / "docs" / "operating" / "go-live.md").
 FOUNDERS = ("north", "east", "south", "west")
 PASSPHRASE = "of an operator"
 VENDOR: type[UsCore] = VENDORS[os.environ.get("GO_LIVE_EHR", "epic")]
+AT_LEMONLDAP = {
+    "east": {"Client secret": LONG_SECRET, "User names of physicians": "dwho", "User names of": ""},
+    # It does not decode such a secret in a header.
+    "west": {"Client secret": f"a+b/{LONG_SECRET}=", "Role of physicians": "timelords"},
+}
+"""The answers that differ from the page, by the beginning of their question."""
 LABORATORY = [
     {"coding": [{"system": "http://terminology.hl7.org/CodeSystem/observation-category", "code": "laboratory"}]}
 ]
@@ -72,17 +80,14 @@ class Machine:
             ports = ["--atna", f"127.0.0.1:{self._atna}"] if words[1:] else ["--listen", f"127.0.0.1:{self._https}"]
         # The passphrase stands for the operator's answer when a command asks for the organisation's.
         environment = self._environment | {"CARETRACE_PASSPHRASE": PASSPHRASE}
-        environment["CARETRACE_HOME"] = str(self.root / "var/lib/caretrace")
+        if os.geteuid():
+            environment["CARETRACE_HOME"] = str(self.root / "var/lib/caretrace")  # Only root gets this by default.
         return Dialogue(
             self.root, *words, *ports, environment=environment, program=(str(self._programs / "caretrace"),)
         )
 
     def type_in(self, command: str) -> None:
-        line = self.adapted(command)
-        if line.startswith("export "):
-            self._environment.update([line.split()[1].split("=")])
-        else:
-            Reader(self.root, self._environment).type_in(line)
+        Reader(self.root, self._environment).type_in(self.adapted(command))
 
     def ask(self, command: str) -> dict[str, Any]:
         reader = Reader(self.root, self._environment)
@@ -105,7 +110,7 @@ class Machine:
     def log_in(self, address: str) -> str:
         trust = ssl.create_default_context(cafile=self.root / "ca.pem")
         with httpx.Client(verify=trust, trust_env=False, timeout=PATIENCE_S) as pc:
-            return log_in(pc, address, "anna")
+            return log_in_at_lemonldap(pc, address) if self.name in AT_LEMONLDAP else log_in(pc, address, "anna")
 
 
 class Pilot:
@@ -121,7 +126,7 @@ class Pilot:
         self.ehr_login: MockEhr = stack.enter_context(mock_ehr())
         others = {"https://login.north.example": self._provider(stack), "https://ehr.north.example": self._ehr(stack)}
         for machine in self.machines.values():
-            machine.others = others
+            machine.others = others | (self._lemonldap(stack, machine) if machine.name in AT_LEMONLDAP else {})
             self._hand_files_to(machine)
             stack.callback(stop_services, machine.root)
         self.stack = stack
@@ -129,7 +134,10 @@ class Pilot:
     def reply(self, machine: Machine, typed: Dialogue, step: str, until_said: str = "(?!)") -> None:
         """Answer a command's questions as the page does, until the command has ended or has said something."""
         while question := typed.next_question(until_said):
-            if "paste the address" in question:
+            own = [text for start, text in AT_LEMONLDAP.get(machine.name, {}).items() if question.startswith(start)]
+            if own:
+                answer = own[0]
+            elif "paste the address" in question:
                 answer = machine.log_in(re.findall(r"^https://\S+", typed.said, re.MULTILINE)[-1])
             elif question.startswith("FHIR address") and machine is not self.north:
                 answer = ""
@@ -165,6 +173,12 @@ class Pilot:
         port = free_port()
         issuer = self._behind_tls(stack, f"http://127.0.0.1:{port}")
         return stack.enter_context(real_provider(self.folder, port, self.north.url, self.south.url, issuer=issuer))
+
+    def _lemonldap(self, stack: ExitStack, machine: Machine) -> dict[str, str]:
+        port, secret = free_port(), AT_LEMONLDAP[machine.name]["Client secret"]
+        own = {"address": self._behind_tls(stack, f"http://127.0.0.1:{port}"), "exports_groups": machine.name == "west"}
+        portal = lemonldap(self.folder / f"lemonldap-{port}", port, machine.url, secret=secret, **own)
+        return {"https://login.north.example": stack.enter_context(portal)}
 
     def _ehr(self, stack: ExitStack) -> str:
         login = self.ehr_login
@@ -226,6 +240,23 @@ def log_in_at(pc: Browser, machine: Machine, user: str) -> None:
     pc.complaints()  # These are about the provider's forms.
 
 
+def see_ottos_allergy(pc: Browser) -> None:
+    pc.write("#search [name=name]", "Otto Weiss")
+    pc.write("#search [name=birth_date]", "9.2.1951")
+
+    def is_found() -> bool:
+        # On a busy machine, north may miss the 3 s. The page says so, and the physician searches again.
+        pc.run("document.querySelector('#found').replaceChildren()")
+        pc.press("button", "Emergency: ask all hospitals")
+        return "Otto Weiß" in pc.see("#found:has(h2)")
+
+    until(is_found)
+    pc.press("#found .glass", "Open without consent")
+    pc.write("textarea", SAID)
+    pc.press("#glass button")
+    pc.see("[data-section=allergies] [data-mark=danger]", "Penicillin")
+
+
 def test_four_hospitals_found_the_network_with_one_command_each(pilot: Pilot) -> None:
     (found,), (join,) = commands_on("1", "north"), commands_on("1", "east")
     host = pilot.north.begin(found)
@@ -242,7 +273,7 @@ def test_four_hospitals_found_the_network_with_one_command_each(pilot: Pilot) ->
         assert f"follows protocol version {RELEASED}" in each.end()
 
 
-@pytest.mark.parametrize("name", ["north", "south"])
+@pytest.mark.parametrize("name", FOUNDERS)
 def test_setup_connects_staff_and_ehr(pilot: Pilot, name: str) -> None:
     pilot.type_step("2", pilot.machines[name])
 
@@ -263,20 +294,7 @@ def test_a_physician_of_south_sees_the_allergy_that_only_norths_ehr_had(
     log_in_at(pc, pilot.south, "anna")
 
     began_ms = pc.run("return performance.now()")
-    pc.write("#search [name=name]", "Otto Weiss")
-    pc.write("#search [name=birth_date]", "9.2.1951")
-
-    def is_found() -> bool:
-        # On a busy machine, north may miss the 3 s. The page says so, and the physician searches again.
-        pc.run("document.querySelector('#found').replaceChildren()")
-        pc.press("button", "Emergency: ask all hospitals")
-        return "Otto Weiß" in pc.see("#found:has(h2)")
-
-    until(is_found)
-    pc.press("#found .glass", "Open without consent")
-    pc.write("textarea", SAID)
-    pc.press("#glass button")
-    pc.see("[data-section=allergies] [data-mark=danger]", "Penicillin")
+    see_ottos_allergy(pc)
     record_property("seconds", (pc.run("return performance.now()") - began_ms) / 1000)
 
     until(lambda: pc.run("return document.querySelector('#gaps')?.hidden ?? true"))
@@ -314,3 +332,16 @@ def test_norths_privacy_officer_judges_the_emergency(pilot: Pilot, pc: Browser) 
     pc.press("[data-case] button", "Record that it was an emergency")
     pc.see("#said", "Your decision is recorded")
     assert pilot.north.ask("access cases --open")["cases"] == []
+
+
+def test_a_physician_who_logs_in_at_lemonldap_with_its_defaults_sees_the_allergy(pilot: Pilot, pc: Browser) -> None:
+    pc.command("Network.clearBrowserCookies")
+    pc.open(pilot.machines["east"].url)
+    pc.write("[name=user]", "dwho")
+    pc.write("[name=password]", "dwho")
+    pc.press("#lform button[type=submit]")
+    pc.see("main[data-page] h1")
+
+    see_ottos_allergy(pc)
+
+    until(lambda: [each["actor_name"] for each in pilot.north.ask("access cases --open")["cases"]] == ["Doctor Who"])

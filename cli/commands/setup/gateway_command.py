@@ -8,7 +8,7 @@ from pathlib import Path
 
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.private_file import write_private
-from cli.service import GATEWAY, Service, installed
+from cli.service import GATEWAY, Background, Service, installed
 from node.config import Home, parse_host_port
 
 BEHIND_PROXY = "127.0.0.1:8120"
@@ -29,6 +29,7 @@ class GatewayCommand:
             raise CareTraceError("service.not_found", f"the service {GATEWAY} is not installed", hint=hint)
         self.folder = node.passphrase_file.parent if node else home.path.with_name(f"{home.path.name}.gateway")
         self.script = self.folder / "start.sh"
+        self.background = Background(self.folder / "gateway.pid", self.folder / "gateway.log")
         line = shlex.join(["--socket", str(node_socket), "--data", str(self.folder / "data")])
         if self.service:
             line = self.service.setting("ExecStart=")
@@ -49,16 +50,23 @@ class GatewayCommand:
         """Give an option one value, or remove it."""
         self._options = [each for each in self._options if each[0] != option] + [[option, str(value)]] * bool(value)
 
-    def keep(self, name: str, content: bytes, *, is_secret: bool) -> Path:
-        """Store a file where the gateway can read it. The node can read it too, unless it is secret."""
+    def keep(self, name: str, content: bytes, *, is_secret: bool, reader: Service | None = None) -> Path:
+        """Store a file where both services can read it. A secret is only for the gateway, or for another ``reader``."""
         self.folder.mkdir(exist_ok=True)
         self.folder.chmod(0o755 if self.service else 0o700)
         write_private(file := self.folder / name, content, replace=True)
         if not is_secret:
             file.chmod(0o644)
         elif self.service:
-            self.service.share(file)
+            (reader or self.service).share(file)
         return file
+
+    def restart(self) -> None:
+        """Start the gateway with these options."""
+        if self.service:
+            self.service.restart()
+        else:
+            self.background.restart(["gateway", *(word for each in self._options for word in each)])
 
     def save(self) -> None:
         """Write the command where it is started from."""

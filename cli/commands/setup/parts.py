@@ -2,8 +2,10 @@
 
 import json
 import os
+import re
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -15,6 +17,7 @@ from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.certificates import CertificateError, read_certificates, read_with_key
 from caretrace.keys.private_file import write_private
 from caretrace.keys.server_certificate import ServerCertificate
+from cli.commands.doctor import dials
 from cli.commands.login import read_client_secret, visit
 from cli.commands.setup.gateway_command import BEHIND_PROXY, GatewayCommand
 from cli.commands.source import source_keys, try_searches
@@ -32,6 +35,7 @@ _TOKEN_MINUTES_MAX = 120
 _KEYS_FILE = Path("caretrace-jwks.json")
 _ALL_ADDRESSES = "0.0.0.0"  # noqa: S104 - the gateway serves the hospital's network.
 _ATNA_PORT = 6514
+_STAFF = {"physician": "physicians", "nurse": "nurses", "desk": "the registration desk", "officer": "privacy officers"}
 
 Changes = dict[Place, object]
 
@@ -50,6 +54,16 @@ class Setup:
     def option(self, name: str) -> str | None:
         """Return an option that has no question."""
         return self._options.get(name)
+
+    def ask_secret(self, question: str, option: str, read: Callable[[Path], str], kept: str = "") -> str:
+        """Return the secret in an option's file the first time, and else ask. Enter keeps the previous one."""
+        given, kept = self._options.pop(option, None), self._earlier.get(option, kept)
+        if given is None:
+            answer = ask(f"{question} (Enter: {'keep it' if kept else NONE})", option, kept, is_secret=True)
+        else:
+            answer = given if given == NONE else read(Path(given))
+        self._earlier[option] = "" if answer == NONE else answer
+        return self._earlier[option]
 
     def ask(self, question: str, option: str, default: str | None = None) -> str:
         """Return an option's value the first time, and else ask. The answer ``none`` is returned as empty."""
@@ -120,6 +134,15 @@ def _require_address(setup: Setup) -> None:
         raise CareTraceError("setup.no_address", "the gateway has no address yet", hint="caretrace setup address")
 
 
+def _require_free(setup: Setup, option: str, listen: str) -> None:
+    """Refuse a new port on which another program answers. It would later pass for the gateway."""
+    place, own = parse_host_port(listen), parse_host_port(setup.gateway.get(option))
+    if place is None:
+        raise usage_error(f"{option} {listen} is not of the form HOST:PORT")
+    if not (own and own[1] == place[1]) and dials(*place):
+        raise usage_error(f"another program listens on port {place[1]}", f"stop it, or give {option} HOST:PORT")
+
+
 # --- The address and its certificate ----------------------------------------------------------------------------------
 
 
@@ -144,8 +167,7 @@ def set_address(setup: Setup) -> str:
     is_same = url == setup.config.gateway.url and had_certificate == bool(file)
     listen = own_port if file or parts.scheme == "http" else BEHIND_PROXY
     listen = setup.option("--listen") or (is_same and gateway.get("--listen")) or listen
-    if parse_host_port(listen) is None:
-        raise usage_error(f"--listen {listen} is not of the form HOST:PORT")
+    _require_free(setup, "--listen", listen)
     gateway.set("--listen", listen)
     gateway.set("--certificate", gateway.keep("gateway-tls.pem", pem, is_secret=True) if file else None)
     gateway.set("--key", None)
@@ -171,10 +193,10 @@ def _certificate(setup: Setup, file: Path, host: str | None) -> tuple[bytes, str
 
 
 def _password(setup: Setup, file: Path) -> bytes:
-    given = setup.option("--key-password-file")
-    if given:
-        return Passphrases(Path(given)).of(str(file))
-    return ask(f"Password for the key of {file.name}", "--key-password-file", is_secret=True).encode()
+    def read(given: Path) -> str:
+        return os.fsdecode(Passphrases(given).of(str(file)))
+
+    return os.fsencode(setup.ask_secret(f"Password for the key of {file.name}", "--key-password-file", read))
 
 
 # --- Logins -----------------------------------------------------------------------------------------------------------
@@ -183,26 +205,21 @@ def _password(setup: Setup, file: Path) -> bytes:
 def set_login(setup: Setup) -> str:
     """Connect the OpenID provider, with one real login."""
     _require_address(setup)
-    old = setup.config.gateway
-    issuer = setup.ask("Address (issuer) of the login provider", "--issuer", old.issuer or None).removesuffix(
-        _DISCOVERY
-    )
-    preset = next((name for part, name in _PROVIDERS.items() if part in issuer), "")
-    ca = setup.ask_authority("the provider", "--issuer-ca", old.ca)
+    # Imported late, by name: it loads the library that reads tokens.
+    checks, old = import_module("node.runtime.login_checks"), setup.config.gateway
+    changes = _provider(setup, checks.check_issuer)
     say(f"The provider needs a client with the redirect address {old.url}/login/back")
-    client = setup.ask("Client id", "--client-id", old.client_id or None)
-    changes = _in(
-        "gateway", issuer=issuer, preset=old.preset if issuer == old.issuer else preset, ca=ca, client_id=client
-    )
-    changes |= {} if old.issuer else _in("gateway", names=True)
-    secret = _client_secret(setup)
+    changes |= _in("gateway", client_id=setup.ask("Client id", "--client-id", old.client_id or None))
+    stored = Path(setup.gateway.get("--client-secret"))
+    kept = read_client_secret(stored if stored.is_file() else None)
+    secret, uses_secret = setup.ask_secret("Client secret", "--client-secret", read_client_secret, kept), False
 
     def complete(sample: Any) -> GatewaySettings:
+        nonlocal uses_secret
+        uses_secret = sample.uses_secret
         changes.update(_from_login(setup, sample))
         return setup.tried(changes).gateway
 
-    # Imported late, by name: it loads the library that reads tokens.
-    checks = import_module("node.runtime.login_checks")
     say("Log in once, as a physician.")
     report = checks.check_pages_login(setup.home, setup.tried(changes).gateway, secret, visit, complete)
     if secret and report.is_client_refused:
@@ -211,19 +228,28 @@ def set_login(setup: Setup) -> str:
         changes |= _in("gateway", client_auth=other)
         report = checks.check_pages_login(setup.home, setup.tried(changes).gateway, secret, visit, complete)
     _report(report.checks)
-    file = setup.gateway.keep("client-secret", f"{secret}\n".encode(), is_secret=True) if secret else None
-    setup.gateway.set("--client-secret", file)
-    setup.save(changes | _in("gateway", ca=setup.keep_authority("login-ca.pem", ca)))
-    return f"Staff log in at {issuer}."
+    keep = partial(setup.gateway.keep, content=f"{secret}\n".encode(), is_secret=True)
+    setup.gateway.set("--client-secret", keep("client-secret") if secret else None)
+    if uses_secret:
+        say("The provider signs with the client's secret, so the node gets a copy. A signing key there is safer.")
+        changes |= _in("gateway", id_token_secret=str(keep("id-token-secret", reader=setup.service)))
+    setup.save(changes | _in("gateway", ca=setup.keep_authority("login-ca.pem", str(changes["gateway", "ca"]))))
+    return f"Staff log in at {setup.config.gateway.issuer}"
 
 
-def _client_secret(setup: Setup) -> str:
-    given, kept = setup.option("--client-secret"), setup.gateway.get("--client-secret")
-    if given is not None:
-        return "" if given == NONE else read_client_secret(Path(given))
-    question = f"Client secret (Enter: {'keep it' if kept else NONE})"
-    typed = ask(question, "--client-secret", "", is_secret=True)
-    return "" if typed == NONE else typed or read_client_secret(Path(kept) if kept else None)
+def _provider(setup: Setup, check_issuer: Callable[[Home, GatewaySettings], Sequence[str]]) -> Changes:
+    """Ask where the provider is, and check that it answers."""
+    old = setup.config.gateway
+    typed = setup.ask("Address (issuer) of the login provider", "--issuer", old.issuer or None).removesuffix(_DISCOVERY)
+    ca = setup.ask_authority("the provider", "--issuer-ca", old.ca)
+    changes = _in("gateway", issuer=typed if "://" in typed else f"https://{typed}", ca=ca, id_token_secret="")
+    _report([found := check_issuer(setup.home, setup.tried(changes | _in("gateway", preset="")).gateway)])
+    _, _, issuer, _ = found
+    if old.issuer and issuer != old.issuer:
+        say("! With another provider, each person gets a new key. Consents that name them stay with the old one.")
+    preset = next((name for part, name in _PROVIDERS.items() if part in issuer), "")
+    changes |= _in("gateway", issuer=issuer, preset=old.preset if issuer == old.issuer else preset)
+    return changes | ({} if old.issuer else _in("gateway", names=True))
 
 
 def _from_login(setup: Setup, sample: Any) -> Changes:
@@ -234,21 +260,44 @@ def _from_login(setup: Setup, sample: Any) -> Changes:
         changes |= _in("gateway", token_minutes=sample.token_minutes)
     if not sample.roles:
         return changes
-    say(f"Your roles: {', '.join(sample.roles)}")
-    roles = _mapped(setup, old.roles, "physician", "Which role means physician", None)
+    if sample.is_by_person:
+        say("The provider states no roles. Let it send the claim groups, and begin again. Or name each person here.")
+    say(f"Your {'user name' if sample.is_by_person else 'roles'}: {', '.join(sample.roles)}")
+    # Names from another claim mean nothing here: a user could be called like a group.
+    roles, offices = (old.roles, old.offices) if sample.role_claim in ("", old.role_claim) else ({}, {})
+    assign = partial(_assign_people if sample.is_by_person else _assign_role, setup)
+    roles = assign(roles, "physician", None)
     if not any(roles.get(each) == "physician" for each in sample.roles):
         raise usage_error(f"your login has no role that means physician, only {', '.join(sample.roles)}")
-    offices = _mapped(setup, old.offices, "desk", "Role of the registration desk", NONE)
-    offices = _mapped(setup, offices, "officer", "Role of the privacy officers", NONE)
+    roles = assign(roles, "nurse", NONE)
+    offices = assign(assign(offices, "desk", NONE), "officer", NONE)
+    # A person gets the first of their roles in this table, and a physician may be in the nurses' group too.
+    roles = old.roles if roles == old.roles else dict(sorted(roles.items(), key=lambda each: each[1] != "physician"))
     return changes | _in("gateway", roles=roles, offices=offices)
 
 
-def _mapped(setup: Setup, old: Mapping[str, str], meaning: str, question: str, default: str | None) -> dict[str, str]:
+def _assign_role(setup: Setup, old: Mapping[str, str], meaning: str, default: str | None) -> dict[str, str]:
     """Ask for the provider's name of a role. It replaces the name that was offered; further ones stay."""
     offered = next((name for name, each in old.items() if each == meaning), None)
-    name = setup.ask(question, f"--{meaning}", offered or default)
+    name = setup.ask(f"Role of {_STAFF[meaning]}", f"--{meaning}", offered or default)
     kept = {each: value for each, value in old.items() if each != offered or old.get(name) == meaning}
-    return kept | ({name: meaning} if name else {})
+    return _with_names(kept, [name] if name else [], meaning)
+
+
+def _assign_people(setup: Setup, old: Mapping[str, str], meaning: str, default: str | None) -> dict[str, str]:
+    """Ask for all people who have a role."""
+    offered = ", ".join(name for name, each in old.items() if each == meaning)
+    names = setup.ask(f"User names of {_STAFF[meaning]}", f"--{meaning}", offered or default)
+    kept = {name: each for name, each in old.items() if each != meaning}
+    return _with_names(kept, re.findall(r"[^\s,;]+", names), meaning)
+
+
+def _with_names(table: dict[str, str], names: Sequence[str], meaning: str) -> dict[str, str]:
+    if taken := next((name for name in names if table.get(name, meaning) != meaning), None):
+        raise usage_error(
+            f"{taken} means {table[taken]} already, and cannot also mean {meaning}", "remove it there first"
+        )
+    return table | dict.fromkeys(names, meaning)
 
 
 # --- The EHR ----------------------------------------------------------------------------------------------------------
@@ -305,8 +354,9 @@ def set_audit(setup: Setup) -> str:
         "File of the authorities that certify all senders", "--sender-ca", gateway.get("--atna-clients") or None
     )
     listen = setup.option("--atna") or gateway.get("--atna") or f"{_ALL_ADDRESSES}:{_ATNA_PORT}"
-    if parse_host_port(listen) is None or not file:
-        raise usage_error("ATNA requires an address of the form HOST:PORT, and the senders' authority")
+    if not file:
+        raise usage_error("ATNA requires the senders' authority")
+    _require_free(setup, "--atna", listen)
     gateway.set("--atna-clients", setup.keep_authority("atna-clients.pem", str(Path(file).expanduser())))
     gateway.set("--atna", listen)
     gateway.set("--atna-certificate", gateway.get("--atna-certificate") or gateway.get("--certificate"))

@@ -18,7 +18,7 @@ from cli.founding.newcomer import await_readiness, session_with
 from cli.home import home_option
 from cli.options import FOLDER, Function, with_options
 from cli.questions import say
-from cli.service import home_and_service
+from cli.service import Background, home_and_service
 from cli.summary import Mark, Summary
 from node.config import ConfigError, parse_host_port
 
@@ -37,7 +37,8 @@ _OPTIONS = {
         ("--issuer-ca", "FILE", "The private authority that certifies it, or none."),
         ("--client-id", "ID", "The gateway's client there."),
         ("--client-secret", "FILE", "File with that client's secret, or none."),
-        ("--physician", "ROLE", "The provider's role for physicians."),
+        ("--physician", "ROLE", "The provider's role for physicians; without roles, their user names."),
+        ("--nurse", "ROLE", "Its role for nurses, or none."),
         ("--desk", "ROLE", "Its role for the registration desk, or none."),
         ("--officer", "ROLE", "Its role for privacy officers, or none."),
     ),
@@ -94,7 +95,7 @@ def _until_it_works(part: Callable[[Setup], str], run: Setup) -> str:
     while True:
         try:
             return part(run)
-        except (CareTraceError, ConfigError, CertificateError, FileNotFoundError) as error:
+        except (CareTraceError, ConfigError, CertificateError, FileNotFoundError, IsADirectoryError) as error:
             if not sys.stdin.isatty() or getattr(error, "code", "") in ("setup.no_address", "service.failed"):
                 raise usage_error(str(error)) if isinstance(error, CertificateError) else error from None
             hint = getattr(error, "hint", None)
@@ -102,15 +103,20 @@ def _until_it_works(part: Callable[[Setup], str], run: Setup) -> str:
 
 
 def _apply(run: Setup) -> Answer:
-    """Restart the services and check them; without services, say what to start."""
+    """Restart node and gateway, and check them. If the operator runs the node in another way, say what to start."""
     home, name, url = run.home, run.config.name, run.config.gateway.url
-    fields: dict[str, object] = {"home": str(home.path), "url": url or None, "restarted": run.service is not None}
-    if run.service is None:
+    node = Background.of_node(home)
+    restarts = bool(run.service or node.words())
+    fields: dict[str, object] = {"home": str(home.path), "url": url or None, "restarted": restarts}
+    if not restarts:
         steps = [f"Restart the node: caretrace stop {home_option(home.path)}, then start it again."]
         steps += [f"Start the gateway: sh {run.gateway.script}"] if url else []
         return Answer(fields | {"findings": []}, Summary(f"The settings of {name} are saved.", steps).text())
-    say("Restarting the services.")
-    run.service.restart()
+    say("Restarting node and gateway.")
+    if run.service:
+        run.service.restart()
+    else:
+        node.restart(node.words())
     await_readiness(home, _START_S)
     findings = [*_start_gateway(run), *examine(home, lambda: session_with(home).node.get("/v1/status", Json))]
     is_well = all(each.state != "bad" for each in findings)
@@ -124,13 +130,17 @@ def _apply(run: Setup) -> Answer:
 
 
 def _start_gateway(run: Setup) -> list[Finding]:
-    service, place = run.gateway.service, parse_host_port(run.gateway.get("--listen"))
-    if not (service and place and run.config.gateway.url):
+    gateway, place = run.gateway, parse_host_port(run.gateway.get("--listen"))
+    if not (place and run.config.gateway.url):
         return []
-    service.restart()
+    gateway.restart()
     deadline = time.monotonic() + _START_S
     while not dials(*place):
         if time.monotonic() > deadline:
-            return [Finding("gateway", "bad", f"nothing answers on port {place[1]}", f"journalctl -u {service.name}")]
+            log = f"journalctl -u {gateway.service.name}" if gateway.service else f"tail {gateway.background.log}"
+            return [Finding("gateway", "bad", f"nothing answers on port {place[1]}", log)]
         time.sleep(_LOOK_S)
+    if not gateway.service:
+        say(f"The gateway runs in the background. To stop it: kill $(cat {gateway.background.pid_file})")
+        say(f"After a reboot: sh {gateway.script}")
     return []
