@@ -27,14 +27,13 @@ from caretrace.client.locator import TESTNET_FILE
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.block import EngineName
-from caretrace.protocol.versions import FOUNDING, RELEASED
+from caretrace.protocol.versions import FOUNDING, NEWEST, RELEASED
 from cli.command import Answer, Noun
 from cli.founding.draft import draft_genesis, sign_draft, usual_parameters, with_few
 from cli.home import NewHome, create_home, home_option
 from cli.layout import table
 from cli.options import allow_fewer
 from cli.options import engine as engine_option
-from cli.options import protocol as protocol_option
 from cli.summary import Mark
 from node.config import Home, multiaddr
 from testnet.cluster import (
@@ -102,7 +101,7 @@ def open_network(
     *,
     is_relayed: bool = False,
     allow_fewer: bool = False,
-    protocol: int = FOUNDING,
+    protocol: int = RELEASED,
     has_gateways: bool = False,
 ) -> Cluster:
     """Create a network in a folder, or use the existing one, and start all nodes that do not run.
@@ -170,7 +169,7 @@ def _found(
     engine: EngineName = "pbft",
     is_relayed: bool = False,
     allow_fewer: bool = False,
-    protocol: int = FOUNDING,
+    protocol: int = RELEASED,
     has_gateways: bool = False,
 ) -> Cluster:
     """Create homes, organisation keys (outside the homes), and a genesis file that every founder has signed."""
@@ -249,7 +248,13 @@ def _refuse_changes(cluster: Cluster, count: int | None, engine: EngineName | No
     "--relay", "is_relayed", is_flag=True, help="Put a relay between the nodes, to cut or slow their connections."
 )
 @allow_fewer
-@protocol_option
+@click.option(
+    "--protocol",
+    type=click.IntRange(0, NEWEST),
+    default=RELEASED,
+    show_default=True,
+    help=f"Protocol version of a new network. Programs of release 0.5.0 need {FOUNDING}.",
+)
 @click.option(
     "--gateway",
     "has_gateways",

@@ -17,6 +17,7 @@ from caretrace.client.lookup import ask
 from caretrace.client.session import Session
 from caretrace.operations.node import BLOCKS, STATUS, BlocksQuestion
 from caretrace.operations.operation import NoQuestion
+from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.command import Answer, Verb, safe_text, show, text_of
 from cli.layout import facts, is_terminal, table
 from cli.options import reading
@@ -85,6 +86,8 @@ def _summary(session: Session, found: Status, fields: Json) -> Summary:
         *map(duty_text, found.duties or ()),
     ]
     mark = Mark.BAD if not found.ready else Mark.WARNING if lines else Mark.GOOD
+    if found.protocol and FOUNDING <= (version := found.protocol.version) < RELEASED and not upgrade:
+        lines.append(f"The members can vote for newer rules: caretrace members propose upgrade {version + 1}")
     details = [
         f"block {found.height:,}, {ago(time.time() - found.time_ms / 1000)}" if found.height else "no block yet",
         f"{found.primary} leads" if found.primary else "",

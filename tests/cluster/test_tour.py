@@ -8,6 +8,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from caretrace.protocol.versions import RELEASED
 from tests.cluster.test_pages_in_a_browser import check
 from tests.support.browser import browsing
 from tests.support.patience import PATIENCE_S, until
@@ -21,7 +22,9 @@ READ = ["permitted", "served", "opened"]
 
 @pytest.fixture(scope="module")
 def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
-    with running_network(tmp_path_factory.mktemp("tour") / "net", has_people=True) as running:
+    with running_network(
+        tmp_path_factory.mktemp("tour") / "net", "--protocol", str(RELEASED), has_people=True
+    ) as running:
         yield running
 
 

@@ -19,6 +19,7 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, Node
 from caretrace.keys.keyfile import load_key_file
 from caretrace.protocol.genesis import Genesis, load_file
+from caretrace.protocol.versions import FOUNDING
 from testnet.cluster import Cluster, NodePlace, is_free, load_cluster, stop_gateways
 from testnet.relay import stop_relay
 from testnet.tour.process import stop_tour
@@ -239,7 +240,10 @@ def running_network(
     ``more`` are options of ``testnet up``; ``environment`` is added to that of every command and node.
     ``program`` is another ``caretrace``, such as one of ``tests/support/past_release.py``. With ``has_people`` there
     are a test patient and a test physician for the web pages.
+
+    Unless ``more`` names another protocol version, the network has that of a real genesis.
     """
+    more = more if program else ("--protocol", str(FOUNDING), *more)
     # The first release registers nobody, and does not know the option.
     nobody = () if has_people or program else ("--no-people",)
     network = RunningNetwork(folder, tuple((environment or {}).items()), program=program or installed_program())
