@@ -51,6 +51,13 @@ class Admit(_Change, frozen=True, tag="admit"):
     addresses: Addresses
 
 
+class Join(Admit, frozen=True, kw_only=True, tag="join"):
+    """An admission that also decides whether the hospital is offered a seat, and whether it treats patients."""
+
+    role: Role
+    treats: bool
+
+
 class SetRole(_Change, frozen=True, tag="role"):
     """A member begins to validate, or only observes from now on. ``allow_fewer`` is the same as in ``Remove``."""
 
@@ -133,8 +140,10 @@ class Reappoint(_Change, frozen=True, tag="officers"):
 
 FirstChange = Admit | SetRole | Remove | Appoint | AssignPrefix | SetRegulator
 """The changes that ``network.propose`` can name. This list is released, and never grows."""
-Change = FirstChange | SetTreating | SetTreatmentGround | Succeed | Reappoint
-"""All changes, as ``network.propose/2`` names them. Add new kinds here."""
+SecondChange = FirstChange | SetTreating | SetTreatmentGround | Succeed | Reappoint
+"""The changes that ``network.propose/2`` can name. This list is released too."""
+Change = SecondChange | Join
+"""All changes. A new kind needs a call of the draft version."""
 
 
 # --- Upgrades ---------------------------------------------------------------------------------------------------------
@@ -196,8 +205,28 @@ class Propose(Value, frozen=True):
 class ProposeAnyChange(Value, frozen=True):
     """Propose a change of the network, also of a kind that protocol version 3 adds."""
 
-    change: Change
+    change: SecondChange
     evidence: Bytes32 | None
+
+
+@method(
+    "network.propose/3", signers="the officers of a member that validates", action="propose", by_member=True, since=5
+)
+class ProposeJoining(Value, frozen=True):
+    """Propose a hospital's admission, its role, and whether it treats patients, for one vote."""
+
+    change: Join
+    evidence: Bytes32 | None
+
+
+ProposalCall = Propose | ProposeAnyChange | ProposeJoining
+
+
+def proposal_call(change: Change, evidence: bytes | None = None) -> ProposalCall:
+    """Return the oldest call that can propose a change, so that it works in as many versions as possible."""
+    if isinstance(change, Join):
+        return ProposeJoining(change, evidence)
+    return Propose(change, evidence) if isinstance(change, FirstChange) else ProposeAnyChange(change, evidence)
 
 
 @method("network.vote", signers="the officers of a member that validates", action="vote", by_member=True)

@@ -23,6 +23,7 @@ from cli.founding.ceremony import join_founding
 from cli.founding.first_vote import start_founder
 from cli.founding.invitation import is_invitation, read_invitation
 from cli.founding.newcomer import HomeOptions, home_options, prepare
+from cli.founding.spoken_words import card_words
 from cli.home import (
     as_owner,
     home_option,
@@ -31,6 +32,7 @@ from cli.home import (
 from cli.layout import facts
 from cli.options import FILE
 from cli.passphrases import Passphrases
+from cli.questions import say
 from cli.running import run_node
 from cli.session import home_of
 from cli.summary import Summary
@@ -72,6 +74,7 @@ def _join_later(options: HomeOptions) -> Answer:
     data = await_invite(me, yes=options.yes)
     found = load_invite(data)
     _store_invite(me.home, data, found)
+    _say_card(me.home)
     if not options.no_start:
         me.start()
     sentence = (
@@ -92,12 +95,18 @@ def _join_with_file(data: bytes, options: HomeOptions) -> Answer:
     found = load_invite(data)
     _check_invited(place, config.name, found)
     _store_invite(place, data, found)
+    _say_card(place)
     if not options.no_start:
         return run_node(place, Passphrases(options.passphrase_file))
     fields = invite_fields(found) | {"home": str(place.path)}
     start = f"caretrace start {home_option(place.path)}"
     after = f"Compare chain_id and service_key with {found.invite.inviter} by telephone; then: {start}"
     return Answer(fields, f"{facts(fields.items())}\n\n{after}")
+
+
+def _say_card(home: Home) -> None:
+    words = card_words(load_card(home.card_file).member())
+    say(f"Keep these words of your card. Each member compares them before it votes:\n  {words}")
 
 
 def _check_invited(home: Home, name: str, found: Invitation) -> None:

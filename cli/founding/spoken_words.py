@@ -10,6 +10,8 @@ from hashlib import sha256
 import msgspec
 
 from caretrace.client.errors import CareTraceError, Exit
+from caretrace.protocol.genesis import KEY_KINDS, Member
+from caretrace.protocol.members import Admit
 
 NUMBER_BYTES = 32
 _SPOKEN = 6
@@ -50,3 +52,10 @@ def words_of(content: bytes, promises: Mapping[str, bytes], numbers: Mapping[str
         raise CareTraceError("founding.cheated", detail, exit_code=Exit.UNVERIFIED)
     digest = sha256(b"CARETRACE/words/1" + msgspec.msgpack.encode([content, sorted(numbers.items())])).digest()
     return " ".join(WORDS[byte] for byte in digest[:_SPOKEN])
+
+
+def card_words(card: Member | Admit) -> str:
+    """Return the words for a card's name and keys. A forger has time to search for them, so there are twice as many."""
+    keys = b"".join(getattr(card, f"{kind}_key") for kind in KEY_KINDS)
+    digest = sha256(b"CARETRACE/card/1" + keys + card.name.encode()).digest()
+    return " ".join(WORDS[byte] for byte in digest[: 2 * _SPOKEN])

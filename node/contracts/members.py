@@ -27,17 +27,20 @@ from caretrace.protocol.members import (
     Change,
     EquivocationProven,
     Evidence,
+    Join,
     KeysReplaced,
     MemberChanged,
     MemberSucceeded,
     Officers,
     OfficersSet,
+    ProposalCall,
     ProposalEnded,
     ProposalEnding,
     ProposalMade,
     ProposalVoted,
     Propose,
     ProposeAnyChange,
+    ProposeJoining,
     Reappoint,
     Remove,
     ReplaceKeys,
@@ -135,11 +138,12 @@ def genesis_state(genesis: Genesis) -> dict[bytes, bytes]:
     return {key: value for key, value in sorted(state.items()) if value is not None}
 
 
+@rule(ProposeJoining)
 @rule(ProposeAnyChange)
 @rule(Propose)
 def propose(call: Call, state: StateReader) -> Changes:
     """Propose a change of the network. This also counts as the proposer's approval."""
-    arguments: Propose | ProposeAnyChange = call.arguments
+    arguments: ProposalCall = call.arguments
     member = _voter(call, state)
     if isinstance(arguments.change, Admit):
         _check_sound(arguments.change, "change.")
@@ -376,7 +380,7 @@ def _check_fewer(validators: ValidatorSet, least: int) -> None:
 def _carry_out(change: Change, call: Call, state: StateReader) -> Changes:
     """Apply an accepted change. ``_check_change`` must have checked it."""
     if isinstance(change, Admit):
-        return _admit(change, state)
+        return _admit(change, call, state)
     if isinstance(change, SetTreatmentGround):
         return set_ground(change, call)
     if isinstance(change, Appoint):
@@ -426,7 +430,7 @@ def _succeed(change: Succeed, call: Call, state: StateReader) -> Changes:
     return Changes(removed.writes | handed.writes, (*removed.events, *handed.events))
 
 
-def _admit(card: Admit, state: StateReader) -> Changes:
+def _admit(card: Admit, call: Call, state: StateReader) -> Changes:
     member = MemberEntry(
         name=card.name,
         organisation_key=card.organisation_key,
@@ -439,7 +443,12 @@ def _admit(card: Admit, state: StateReader) -> Changes:
     )
     writes = MEMBER_NAMES.put(tuple(sorted((*MEMBER_NAMES.get(state), card.name))))
     writes |= member_state(member)
-    return Changes(writes, (MemberChanged(member.name, member.organisation_key, member.roles),))
+    events: tuple[Event, ...] = (MemberChanged(member.name, member.organisation_key, member.roles),)
+    if isinstance(card, Join):
+        seat = [_set_role(SetRole(card.name, card.role), member, call, state)] if card.role == "validator" else []
+        for done in (set_treating(SetTreating(card.name, card.treats), member), *seat):
+            writes, events = writes | done.writes, (*events, *done.events)
+    return Changes(writes, events)
 
 
 def member_state(member: MemberEntry) -> Writes:

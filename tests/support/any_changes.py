@@ -21,3 +21,4 @@ proposed_from_version_3 = (
     | st.builds(members.SetTreatmentGround, st.booleans())
     | st.builds(members.Reappoint, names, st.builds(members.Officers, st.tuples(digests), st.just(1)), st.booleans())
 )
+joining = st.builds(members.Join, names, *[digests] * 4, st.just(()), role=st.just("validator"), treats=st.booleans())

@@ -6,6 +6,7 @@ import pytest
 
 from caretrace.protocol.block import Outcome, ValidatorSet
 from caretrace.protocol.codec import Value
+from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.members import (
     Admit,
     Change,
@@ -17,6 +18,7 @@ from caretrace.protocol.members import (
     Succeed,
     TakeSeat,
     VoteOn,
+    proposal_call,
 )
 from caretrace.protocol.transaction import Transaction, derived_id
 from node.contracts.entries import PROPOSALS, ProposalEntry, load_validators
@@ -77,9 +79,8 @@ class Council(Story):
         return [validator.name for validator in self.validators.validators]
 
     def proposing(self, change: Change, member: str, evidence: bytes | None = None) -> Transaction:
-        if not isinstance(change, FirstChange):
-            return self.sign("network.propose/2", ProposeAnyChange(change, evidence), [organisation(member)], member)
-        return self.sign("network.propose", Propose(change, evidence), [organisation(member)], member)
+        call = proposal_call(change, evidence)
+        return self.sign(DECLARED[type(call)].name, call, [organisation(member)], member)
 
     def voting(self, proposal: bytes, member: str, *, approve: bool = True) -> Transaction:
         return self.sign("network.vote", VoteOn(proposal, approve), [organisation(member)], member)

@@ -18,6 +18,11 @@ _PORTAL = Path("/usr/share/lemonldap-ng/portal")
 _NEW_CLIENT = {"IDTokenSignAlg": "HS512", "AccessTokenSignAlg": "RS256", "LogoutType": "front"}
 _EXPORTED = {"name": "cn", "family_name": "sn", "email": "mail"}
 """What the manager of release 2.16 gives a new client. Its other options are off."""
+_WEB_SERVER = f"""
+    enable "Static", path => qr{{^/static/}}, root => "{_PORTAL}/htdocs";
+    enable "Static", path => qr{{^/(javascript/|favicon)}}, root => "/usr/share";
+    enable sub {{ my $app = shift; sub {{ my $r = $app->(@_); s/; domain=[^;]*// for @{{$r->[1]}}; $r }} }}"""
+"""Serves the portal's files. Its cookies lose their domain, because clients accept none for localhost."""
 
 
 @contextmanager
@@ -62,8 +67,7 @@ def lemonldap(
         f"[configuration]\ntype = File\ndirName = {folder}\n"
         f"[portal]\nstaticPrefix = /static\ntemplateDir = {_PORTAL}/templates\nlanguages = en\n"
     )
-    files = f'enable "Static", path => qr{{^/static/}}, root => "{_PORTAL}/htdocs"'
-    server = [system_program("plackup"), "-E", "deployment", "--listen", f"127.0.0.1:{port}", "-e", files]
+    server = [system_program("plackup"), "-E", "deployment", "--listen", f"127.0.0.1:{port}", "-e", _WEB_SERVER]
     command = ["/usr/bin/env", f"LLNG_DEFAULTCONFFILE={start}", *server, _PORTAL / "htdocs/index.psgi"]
     with running(command, folder / "log", port=port):
         yield address

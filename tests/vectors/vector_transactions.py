@@ -199,6 +199,13 @@ PROPOSE_ADMISSION = make(
     "network.propose",
     [["admit", *NEWCOMER.packed()[:-1]], None],
 )
+PROPOSE_JOINING = make(
+    "propose to admit a hospital that validates and treats",
+    "north",
+    [ORGANISATION["north"]],
+    "network.propose/3",
+    [["join", *NEWCOMER.packed()[:-1], "validator", True], None],
+)
 PROPOSE_ROLE = make(
     "propose that a member only observes, for what it did",
     "south",

@@ -34,12 +34,12 @@ from caretrace.protocol.members import (
     Appoint,
     AssignPrefix,
     Change,
+    Join,
     Officers,
+    ProposalCall,
     ProposalEnded,
     ProposalMade,
     ProposalVoted,
-    Propose,
-    ProposeAnyChange,
     Reappoint,
     Remove,
     ReplaceKeys,
@@ -66,6 +66,7 @@ from caretrace.protocol.transaction import (
     transaction_id,
 )
 from cli.command import Answer, read_text
+from cli.founding.spoken_words import card_words
 from cli.layout import facts
 from cli.options import FILE, writing
 from cli.passphrases import Passphrases
@@ -78,7 +79,7 @@ from cli.writing import AnswerFields, answer
 
 _SCHEMA = "caretrace.officers/1"
 _FILE_BYTES_MAX = 1 << 20
-_CALLS = Propose | ProposeAnyChange | VoteOn | ReplaceKeys | SetOfficers
+_CALLS = ProposalCall | VoteOn | ReplaceKeys | SetOfficers
 
 
 class _Body(msgspec.Struct, forbid_unknown_fields=True):
@@ -253,7 +254,7 @@ def _meaning(call: Transaction) -> tuple[object, ...]:
 
 
 def _is_about(vote: Value, proposal: Transaction) -> bool:
-    is_proposal = isinstance(proposal.arguments, Propose | ProposeAnyChange)
+    is_proposal = isinstance(proposal.arguments, ProposalCall)
     return is_proposal and isinstance(vote, VoteOn) and vote.proposal == derived_id(proposal.id)
 
 
@@ -275,16 +276,23 @@ def _key_lines(named: Value) -> str:
     return "".join(f"\n  {name.replace('_', ' ')} {key.hex()}" for name, key in fields if isinstance(key, bytes))
 
 
-def _proposal_words(call: Propose | ProposeAnyChange) -> str:
+def _proposal_words(call: ProposalCall) -> str:
     fewer = ", even if too few validators remain to tolerate a faulty one"
     words = _change_words(call.change) + (fewer if getattr(call.change, "allow_fewer", False) else "")
     return f"proposes: {words}" + (f"\nEvidence: {IdKind.EVIDENCE.id(call.evidence)}" if call.evidence else "")
 
 
+def joining_words(role: str, *, treats: bool) -> str:
+    """Say what a new member will be."""
+    return f"{'a' if role == 'validator' else 'an'} {role} that treats {'patients' if treats else 'no patients'}"
+
+
 def _change_words(change: Change) -> str:
     match change:
         case Admit():
-            return f"admit {change.name} as an observer, at {', '.join(change.addresses)}{_key_lines(change)}"
+            role = joining_words(change.role, treats=change.treats) if isinstance(change, Join) else "an observer"
+            card = f"{', '.join(change.addresses)}{_key_lines(change)}\n  in words: {card_words(change)}"
+            return f"admit {change.name} as {role}, at {card}"
         case SetRole():
             return f"{change.name} gets the role {change.role}"
         case Remove():

@@ -20,6 +20,7 @@ from caretrace.protocol.block import (
     HEADER,
     RESULT,
 )
+from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.invite import (
     INVITE_VERSION,
     Contact,
@@ -28,6 +29,7 @@ from caretrace.protocol.invite import (
     sign_invite,
 )
 from caretrace.protocol.invite import Invitation as VerifiedInvite
+from caretrace.protocol.members import ProposeJoining
 from cli.command import Answer, Verb
 from cli.founding.admission import deliver_invite
 from cli.founding.invitation import Invitation, is_invitation, read_invitation
@@ -91,6 +93,8 @@ def _call(session: Session, invitation: Invitation, out: Path | None) -> Answer:
     place = out or Path(f"{card.name}.card.json")
     write_private(place, msgspec.json.format(msgspec.json.encode(card)) + b"\n", replace=True)
     propose = f"caretrace members propose admit {place} --key {session.status.member}-organisation.key"
+    if session.status.protocol.version >= DECLARED[ProposeJoining].since:
+        propose += " --role validator --treats yes" if "validator" in card.roles else " --role observer --treats no"
     text = Summary(f"{card.name} has its invite, and you have its card.", [f"Next: {propose}"]).text()
     return Answer(invite_fields(load_invite(data)) | {"card": str(place)}, text)
 

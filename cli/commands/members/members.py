@@ -36,7 +36,7 @@ from caretrace.operations.members import MEMBER, PROPOSAL, PROPOSALS, OneMember,
 from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.block import majority, quorum
-from caretrace.protocol.codec import Value
+from caretrace.protocol.codec import Role, Value
 from caretrace.protocol.epochs import EPOCHS_BYTES_MAX, EpochError, load_epochs
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import (
@@ -45,12 +45,11 @@ from caretrace.protocol.members import (
     Appoint,
     AssignPrefix,
     Change,
-    FirstChange,
+    Join,
     KeysReplaced,
     Officers,
     OfficersSet,
-    Propose,
-    ProposeAnyChange,
+    ProposalCall,
     Reappoint,
     Remove,
     ReplaceKeys,
@@ -63,6 +62,7 @@ from caretrace.protocol.members import (
     Upgrade,
     ValidatorsChanged,
     VoteOn,
+    proposal_call,
     proposed_upgrade,
 )
 from caretrace.protocol.receipt import STATE_RECEIPT_BYTES_MAX, ReceiptError, verify_state_receipt
@@ -77,6 +77,7 @@ from cli.commands.members.calls import (
     decided,
     deciding_for_member,
     file_answer,
+    joining_words,
     key_option,
     load_officer_file,
     officers_of,
@@ -85,11 +86,13 @@ from cli.commands.members.calls import (
     send_signed,
     write_for_organisation,
 )
+from cli.founding.spoken_words import card_words
 from cli.home import appoint, as_owner, home_option, listening_at, load_card, load_genesis, move_card, running_pid
 from cli.layout import facts, printable, short, table
 from cli.lookup import find_evidence
 from cli.options import FILE, FOLDER, INPUT, allow_fewer, any_case, passphrase, reading, signing, writing
 from cli.passphrases import Passphrases
+from cli.questions import say
 from cli.session import home_of_node
 from cli.settings_file import with_settings
 from cli.summary import Summary, counted
@@ -220,7 +223,8 @@ def proposals(session: Session, only_open: bool, limit: int) -> Answer:
     """List proposals and their votes, the newest first."""
     listed = entries_of(session, PROPOSALS, NoQuestion(), Proposal)
     found = list(islice(((each, fields) for each, fields in listed if not only_open or _is_open(each)), limit))
-    note = _add_left_behind(session, found)
+    cards = filter(None, (_card_in(each) for each, _ in found))
+    note = "\n".join(filter(None, (*map(_card_note, cards), _add_left_behind(session, found))))
     text = table(_PROPOSAL_COLUMNS, [_proposal_row(each) for each, _ in found], "nothing is proposed")
     return Answer({"proposals": [fields for _, fields in found]}, text, note)
 
@@ -241,6 +245,8 @@ def _proposal_row(proposal: Proposal) -> list[object]:
         keys = ",".join(key[:8] for key in change.keys or ())
         why = "stolen" if change.at_once else "lost"
         words = ["officers of", change.name, f"({why}):", change.needed, "of", keys]
+    elif change.kind == "join":
+        words = ["admit", change.name, "as", joining_words(change.role or "", treats=bool(change.treats))]
     elif change.kind == "treating":
         words = [change.name, "treats patients" if change.treats else "treats no patients"]
     else:
@@ -276,17 +282,40 @@ def propose() -> None:
 
 @propose.command("admit", example="caretrace members propose admit harbour/card.json --key north-organisation.key")
 @click.argument("card_file", metavar="CARD", type=FILE)
+@click.option("--role", type=click.Choice(["observer", "validator"]), help="With validator, also offer it a seat.")
+@click.option("--treats", metavar="yes|no", type=bool, help="Whether it treats patients.  [yes for a validator]")
 @deciding_for_member
-def admit(session: Session, card_file: Path, signer: Signer) -> Answer:
-    """Propose to admit a hospital with the card that its `init` wrote.
+def admit(session: Session, card_file: Path, role: Role | None, treats: bool | None, signer: Signer) -> Answer:
+    """Propose to admit a hospital with its card, from `members invite` or from its `init`.
 
-    It joins as an observer; propose the validator role separately. First compare the card's keys by telephone.
+    It joins as an observer. From protocol version 5 on, --role and --treats decide more with the same vote. Before
+    that, each needs a proposal of its own.
 
     Each of its emergencies needs a second hospital until it becomes a validator, or you vote that it treats patients.
     """
     card = load_card(card_file).member()
     keys = (card.organisation_key, card.node_key, card.service_key, card.encryption_key)
-    return _propose(session, signer, Admit(card.name, *keys, card.addresses))
+    change = Admit(card.name, *keys, card.addresses)
+    if role or treats is not None:
+        treats = role == "validator" if treats is None else treats
+        change = Join(card.name, *keys, card.addresses, role=role or "observer", treats=treats)
+    if sys.stderr.isatty():
+        say(_card_note(change))
+    return _propose(session, signer, change)
+
+
+def _card_note(card: Admit) -> str:
+    return f"Before you sign, have {card.name} read you the words of its card:\n  {card_words(card)}"
+
+
+def _card_in(proposal: Proposal) -> Admit | None:
+    """Return the card of the hospital that an open proposal would admit."""
+    change = proposal.change
+    if not (_is_open(proposal) and change.node_key):
+        return None
+    keys = (change.organisation_key, change.node_key, change.service_key, change.encryption_key)
+    organisation, node, service, encryption = (bytes.fromhex(key or "") for key in keys)
+    return Admit(change.name or "", organisation, node, service, encryption, ())
 
 
 @propose.command(
@@ -522,8 +551,7 @@ def _propose(
     against = (
         None if evidence is None or isinstance(change, SetTreatmentGround) else _against(session, change.name, evidence)
     )
-    # Every protocol version knows the first call, so it is used for all changes that it can name.
-    arguments = Propose(change, against) if isinstance(change, FirstChange) else ProposeAnyChange(change, against)
+    arguments = proposal_call(change, against)
     if not despite_silent:
         _require_turnout(session, arguments)
     try:
@@ -575,6 +603,8 @@ def vote(session: Session, proposal: str, reject: bool, signer: Signer, despite_
     """
     raw = IdKind.PROPOSAL.parse(find_id(session, IdKind.PROPOSAL, proposal))
     arguments = VoteOn(raw, not reject)
+    if sys.stderr.isatty() and (card := _card_in(ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0])):
+        say(_card_note(card))
     if not despite_silent:
         _require_turnout(session, arguments)
     answer = write_for_organisation(session, signer, signer.member(session), arguments, decided)
@@ -662,7 +692,7 @@ def _require_turnout(session: Session, call: Value) -> None:
     if isinstance(call, VoteOn) and call.approve:
         change = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(call.proposal)))[0].change
         kind, name, role = change.kind, change.name, change.role or None
-    elif isinstance(call, Propose | ProposeAnyChange):
+    elif isinstance(call, ProposalCall):
         kind, name, role = call.change.kind, getattr(call.change, "name", None), getattr(call.change, "role", None)
     else:
         return

@@ -24,7 +24,7 @@ from caretrace.protocol.transaction import (
     signing_preimage,
     transaction_id,
 )
-from tests.support.any_changes import proposed, proposed_from_version_3
+from tests.support.any_changes import joining, proposed, proposed_from_version_3
 from tests.support.product_calls import PRODUCT_CALLS
 from tests.support.record_calls import RECORD_CALLS
 from tests.support.twin import second_signature
@@ -244,6 +244,7 @@ ARGUMENTS: dict[str, st.SearchStrategy[Value]] = {
     **PRODUCT_CALLS,
     "network.propose": st.builds(members.Propose, proposed, keys),
     "network.propose/2": st.builds(members.ProposeAnyChange, proposed_from_version_3, keys),
+    "network.propose/3": st.builds(members.ProposeJoining, joining, keys),
     "network.vote": st.builds(members.VoteOn, digests, st.booleans()),
     "network.replace_keys": st.builds(members.ReplaceKeys, keys, keys, keys),
     "network.set_officers": st.builds(members.SetOfficers, st.builds(Officers, st.tuples(digests), uints)),
