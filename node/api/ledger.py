@@ -69,7 +69,9 @@ from node.contracts.entries import RECORDS
 from node.contracts.own_log import SEALS
 from node.contracts.signers import load_speaker
 from node.execution.includable import Rejection
+from node.member.threads import in_thread
 from node.people.unclaimed import NOT_CHECKED
+from node.records.clearance import FROZEN
 from node.records.held_records import Findings
 from node.vault.errors import VaultFullError, VaultUnreachableError
 from node.views.rendering import show_events, show_id, show_time_ms
@@ -135,14 +137,21 @@ class Transactions:
         return answers.Submission(transactions=taken, refused=[_show_refusal(*each) for each in refused.items()])
 
     async def _refuse_closed_erasure(self, envelope: bytes) -> None:
-        """Attack: a parent has the note about an abuse erased. The ledger cannot know that it is closed to him."""
+        """Refuse an erasure of what the ledger cannot know to be closed.
+
+        Attack: a parent has the note about an abuse erased, or an impostor the records of a frozen file.
+        """
         try:
             call = decode_transaction(envelope)
         except DecodeError:
             return  # The intake refuses it.
         state, said = self._ledger.state, call.arguments
         record = RECORDS.get(state, said.record) if isinstance(said, RequestErasure) else None
-        if record and (signer := load_speaker(state, call.body.signers[0])):
+        if record is None:
+            return
+        if await in_thread(self._services.clearance.is_frozen, said.record, record, reads_only=True):
+            raise ProblemError(403, FROZEN, "nothing is erased while the file is frozen", hint=hint_of(FROZEN))
+        if signer := load_speaker(state, call.body.signers[0]):
             closed, code = await self._services.guardian_limits.closed_to(signer[0], record.patient), "tx.closed_record"
             if said.record in closed.records:
                 raise ProblemError(403, code, words_of(code), hint=hint_of(code))

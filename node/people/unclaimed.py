@@ -17,12 +17,13 @@ import trio
 from nacl.utils import random
 
 from caretrace.keys.did import encode_did
+from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import AppointGuardian, FinishRecovery, IdentityEvidence, RegisterPatient
 from caretrace.protocol.signatures import public_key_of
 from caretrace.protocol.transaction import Transaction, encode_body, encode_envelope, sign_body, transaction_id
 from caretrace.protocol.treatment import BY_TREATMENT
 from node.contracts.consent import is_closed_by_patient
-from node.contracts.entries import CONSENTS, PEOPLE, AccessEntry, RecordEntry
+from node.contracts.entries import PEOPLE, AccessEntry, RecordEntry
 from node.contracts.people import began_without_key
 from node.contracts.protocol import version_in_force
 from node.contracts.signers import is_unclaimed
@@ -30,6 +31,7 @@ from node.fhir.people import Demographics, plain_words, traits_of
 from node.member.context import MemberContext
 from node.member.custodian import COMMIT_TIMEOUT_S, NONCE_BYTES, WithheldError, why_refused
 from node.member.threads import in_thread
+from node.people.other_files import OtherFiles
 from node.people.patient_names import DESK_SYSTEM, Cause, Match, PatientNames, PatientNumbers, plain_number
 from node.people.protections import PROTECTED, Protections
 from node.vault.data_keys import DataKeys
@@ -38,6 +40,7 @@ from node.vault.errors import VaultUnreachableError
 log = logging.getLogger("caretrace.custody")
 
 SINCE_VERSION = 4
+OBJECTED = "registration.objected"
 NOT_CHECKED = "claim.not_checked"
 CHECK_LASTS_MS = 3_600_000
 EMERGENCY_WAIT_S = 2.5
@@ -112,6 +115,10 @@ class Objections:
         """Return an objection of the patient with these numbers."""
         found = (each for number in numbers for each in self._near(number) if _may_be_same(number, each.number))
         return next(found, None)
+
+    def to_file(self, state: StateReader, did: bytes, numbers: Sequence[str]) -> Objection | None:
+        """Return the objection to a file with these numbers. Only a file that began without a key can have one."""
+        return self.find(numbers) if began_without_key(state, did) else None
 
     def add(self, objection: Objection) -> None:
         """Store an objection. If the number has one, the earlier one stays."""
@@ -328,30 +335,27 @@ class Registrar:
 
     async def has_objected(self, did: bytes) -> bool:
         """Tell whether a patient has closed their file, or has objected here to one that began without a key."""
-        return is_closed_by_patient(self._context.state, did) or await self._objection_to(did) is not None
+        state = self._context.state
+        return await self.is_closed(did) or await in_thread(
+            lambda: self.objections.to_file(state, did, self._numbers.numbers_of(did)) is not None
+        )
 
-    async def _objection_to(self, did: bytes) -> Objection | None:
-        if not began_without_key(self._context.state, did):
-            return None
-        return await in_thread(lambda: self.objections.find(self._numbers.numbers_of(did)))
+    async def is_closed(self, did: bytes) -> bool:
+        """Tell whether a patient has closed this file, or one that they have linked with it."""
+        state = self._context.state
+        files, _ = await in_thread(OtherFiles(self._data_keys).linked, state, did, reads_only=True)
+        return any(is_closed_by_patient(state, each) for each in files)
 
     async def check_read(self, permit: AccessEntry, record: RecordEntry) -> None:
-        """Refuse a permit that an objection closes. After a claim, the patient reads, and so do those she chooses.
+        """Refuse a permit while a restored home may lack the objection or the protection that closes its file.
 
         Raises:
-            WithheldError: ``registration.objected``; or this home was restored, and may lack what closes the file.
+            WithheldError: the reader may ask again.
         """
         may_be_closed = permit.consent == BY_TREATMENT or began_without_key(self._context.state, record.patient)
         if self._names.are_withheld and may_be_closed:
             detail = "the custodian's node was restored, and is still fetching its patients' objections; ask again"
             raise WithheldError(VaultUnreachableError.code, detail)
-        state, objection = self._context.state, await self._objection_to(record.patient)
-        if objection is None:
-            return
-        grant = CONSENTS.get(state, permit.consent) if permit.consent else None
-        is_unasked = permit.case is not None or permit.consent == BY_TREATMENT
-        if is_unclaimed(state, record.patient) or is_unasked or (grant and grant.time_ms < objection.cause.time_ms):
-            raise WithheldError("registration.objected", "the patient has objected to this file")
 
     def warning(self) -> str:
         """Say why the setting has no effect; empty if it has, or is off."""
@@ -395,7 +399,7 @@ class Registrar:
 
     def _require_no_objection(self, numbers: Sequence[str], did: bytes | None) -> None:
         if self.objections.find([*numbers, *(self._numbers.numbers_of(did) if did else ())]):
-            raise RegistrationError("registration.objected", "the patient has objected to a file without a key")
+            raise RegistrationError(OBJECTED, "the patient has objected to a file without a key")
 
     def _require_possible(self, person: Demographics) -> None:
         if obstacle := self.obstacle():

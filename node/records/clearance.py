@@ -22,24 +22,26 @@ from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
 from node.config import ProtectionPolicy
 from node.contracts.access import (
     about_record,
+    decide_at_holder,
     decide_for_delegate,
     decide_for_study,
     is_shut_by_holder,
     read_request,
     standing_consents,
 )
-from node.contracts.entries import PEOPLE, RECORDS, AccessEntry, Practitioner, RecordEntry, acts_for, are_one
+from node.contracts.entries import CONSENTS, PEOPLE, RECORDS, AccessEntry, Practitioner, RecordEntry, acts_for
 from node.contracts.policy import RecordFacts, Request, decide
 from node.contracts.record import may_have_copy
 from node.contracts.record_state import load_known, load_versions
 from node.contracts.signers import is_unclaimed
+from node.contracts.study import RESEARCH_RULES, SEALED_RULES
 from node.fhir.facts import NOT_STRICT
 from node.member.context import MemberContext
 from node.people.other_files import OtherFiles, PersonsFiles
 from node.people.patient_names import PatientNumbers
 from node.people.protections import PROTECTED, Protections
-from node.people.unclaimed import Objections
-from node.records.closures import Closures, freezes_all
+from node.people.unclaimed import OBJECTED, Objections
+from node.records.closures import Closures
 from node.records.held_records import find_label_key
 from node.records.labels import read_labels, unread_tags
 from node.records.lost_exclusions import is_lost
@@ -69,6 +71,7 @@ class RecordClearance:
 
     Attributes:
         closed: the code of the reason why nobody gets it.
+        objected_ms: when the patient has objected to the file, which she has claimed. Only her later choices open it.
         protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
         is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
         is_lost: tells whether this member has lost a version. It reads the store, and is only asked after a denial.
@@ -78,6 +81,7 @@ class RecordClearance:
     entry: RecordEntry
     known: RecordFacts
     closed: str
+    objected_ms: int | None
     protection: ProtectionPolicy
     other_files: PersonsFiles
     is_sensitive: bool
@@ -87,6 +91,8 @@ class RecordClearance:
         """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
         if self.closed or permit.consent == BY_CLAIM:
             return self.closed
+        if self.objected_ms is not None and self._is_permit_objected(state, permit, time_ms // 1000):
+            return OBJECTED
         if is_shut_by_holder(state, permit, self.entry, time_ms, self.known):
             return self._denial(lambda known: not is_shut_by_holder(state, permit, self.entry, time_ms, known))
         if (self.protection != "open" and permit.consent == BY_TREATMENT) or (
@@ -104,6 +110,10 @@ class RecordClearance:
         """Decide whether a practitioner may read it for any purpose, and so may learn its type and its dates."""
         if not treatment.covers(self.record, self.known):
             return self._denial(partial(treatment.covers, self.record))
+        if self.objected_ms is not None:
+            treatment = treatment.by_consent(with_emergencies=False, since_ms=self.objected_ms)
+            if not treatment.covers(self.record, self.known):
+                return OBJECTED
         if self.protection != "open" and not self.closed:
             treatment = treatment.by_consent(with_emergencies=self.protection == "emergency")
             if not treatment.covers(self.record, self.known):
@@ -125,6 +135,9 @@ class RecordClearance:
             return ""
         if self.closed or not may_have_copy(state, member, self.record, self.entry, time_s, known=self.known):
             return self.closed or DENIED
+        sharing = Request.of_member(member, action="share", purpose="TREAT", time_s=time_s)
+        if self._is_objected(state, about_record(state, sharing, self.record, self.entry)):
+            return OBJECTED
 
         def is_excluded(entry: RecordEntry, known: RecordFacts) -> bool:
             wishes = (Request.of_member(member, action=each, purpose="TREAT", time_s=time_s) for each in _COPYING)
@@ -136,6 +149,8 @@ class RecordClearance:
         """Decide about a researcher's request in an export, which has no permit for each record."""
         if code := self.closed or decide_for_study(state, self.entry.patient, asked, None, self.known)[0]:
             return code
+        if self._is_objected(state, asked):
+            return OBJECTED
         assert asked.practitioner is not None, "a researcher asks"
         about = (asked.practitioner, asked.purpose, asked.time_s, asked.study)
         return self._in_other_files(state, partial(self._excludes_reader, state, *about, False))
@@ -143,6 +158,29 @@ class RecordClearance:
     def as_sensitive(self) -> "RecordClearance":
         """Return the clearance that the record would have with a sensitive label."""
         return dataclasses.replace(self, is_sensitive=True)
+
+    def _is_permit_objected(self, state: StateReader, permit: AccessEntry, time_s: int) -> bool:
+        """Decide by all later consents, because the ledger may have named an earlier one in the permit."""
+        reader = PEOPLE.get(state, permit.requester)
+        if not isinstance(reader, Practitioner) or (permit.consent, permit.study, permit.case) == (None, None, None):
+            return False
+        grant = CONSENTS.get(state, permit.consent) if permit.consent else None
+        if grant and (self.objected_ms or 0) <= grant.time_ms:  # This permit may have used its last read.
+            return False
+        about = (self.record, self.entry, permit.purpose, time_s)
+        asked = read_request(state, permit.requester, reader, *about, study=permit.study)
+        return permit.case is not None or self._is_objected(state, asked)
+
+    def _is_objected(self, state: StateReader, asked: Request) -> bool:
+        """Tell whether the patient has objected, and none of her later choices permits a request."""
+        if (since_ms := self.objected_ms) is None:
+            return False
+        rule = SEALED_RULES.get(state, self.entry.patient) or RESEARCH_RULES.get(state, self.entry.patient)
+        if asked.study and rule and rule.ended_ms is None and since_ms <= rule.time_ms:
+            return False
+        consents = standing_consents(state, self.entry.patient, asked)
+        later = [(name, each) for name, each in consents if name != BY_TREATMENT and since_ms <= each.time_ms]
+        return not decide_at_holder(state, later, asked, self.known, decide(later, asked)).is_permitted
 
     def _denial(self, permits: Callable[[RecordFacts], bool]) -> str:
         """Return the code of a denial. It is no silent one if the record only may belong to a lost, excluded one."""
@@ -204,15 +242,15 @@ def _is_excluded(
 
 
 class _FileFacts(NamedTuple):
-    """The members that have frozen a file, whether its patient has objected to it, and the person's other files."""
+    """Whether any member has frozen a file, when its patient has objected to it, and the person's other files."""
 
-    frozen_by: tuple[str, ...]
-    is_objected: bool
+    has_freeze: bool
+    objected_ms: int | None
     protection: ProtectionPolicy
     other_files: PersonsFiles
 
 
-_OPEN_FILE = _FileFacts((), False, "open", PersonsFiles())
+_OPEN_FILE = _FileFacts(False, None, "open", PersonsFiles())
 
 
 class Clearance:
@@ -257,20 +295,24 @@ class Clearance:
     def why_file_closed(self, patient: bytes) -> str:
         """Return the code of a freeze or of damage that closes all of this member's records of a file. This blocks."""
         try:
-            frozen_by = self._of_file(patient).frozen_by
+            return FROZEN if self._of_file(patient).has_freeze and self.closures.is_frozen(patient) else ""
         except _DAMAGE:
             return DAMAGED
-        return FROZEN if self._is_frozen(frozen_by, patient, self._context.member) else ""
+
+    def is_frozen(self, record: bytes, entry: RecordEntry) -> bool:
+        """Tell whether a record is in a frozen file, and has not left it for the right patient's. This blocks."""
+        return self.closures.is_frozen(entry.patient, entry.custodian) and not self.closures.is_misfiled(record)
 
     def _of_file(self, patient: bytes) -> _FileFacts:
         state = self._context.state
         numbers, is_keyless = self._numbers.numbers_of(patient), is_unclaimed(state, patient)
-        is_objected, protection = is_keyless and self._objections.find(numbers), self.protections.policy_for(numbers)
+        objection, protection = self._objections.to_file(state, patient, numbers), self.protections.policy_for(numbers)
         if protection == "closed" and not is_keyless:
             protection = "emergency"  # A patient with a key decides about emergencies herself.
-        frozen_by = tuple(each.signed.closure.member for each in self.closures.freezes(patient))
         files = self.other_files.of(state, patient)
-        return _FileFacts(frozen_by, bool(is_objected), protection, files)
+        return _FileFacts(
+            bool(self.closures.freezes(patient)), objection.cause.time_ms if objection else None, protection, files
+        )
 
     def _of_record(
         self, of_file: Callable[[bytes], _FileFacts], record: bytes, known: RecordFacts | None
@@ -291,6 +333,7 @@ class Clearance:
             known=known,
             is_lost=self._is_lost,
             closed=closed,
+            objected_ms=file.objected_ms,
             protection=file.protection,
             other_files=file.other_files,
             is_sensitive=any(file.other_files) and self._is_sensitive(entry.patient, record, known.together),
@@ -305,17 +348,9 @@ class Clearance:
     def _why_closed(self, record: bytes, entry: RecordEntry, file: _FileFacts) -> str:
         if self.closures.is_misfiled(record) or self._has_moved(record):
             return MISFILED
-        if self._is_frozen(file.frozen_by, entry.patient, entry.custodian):
+        if file.has_freeze and self.closures.is_frozen(entry.patient, entry.custodian):
             return FROZEN
-        return "registration.objected" if file.is_objected else ""
-
-    def _is_frozen(self, frozen_by: Iterable[str], patient: bytes, custodian: str) -> bool:
-        """Attack: a member that has added one record to a file closes those of all other hospitals."""
-        state, holders = self._context.state, (custodian, self._context.member)
-        return any(
-            any(are_one(member, each, state) for each in holders) or freezes_all(state, member, patient)
-            for member in frozen_by
-        )
+        return OBJECTED if file.objected_ms is not None and is_unclaimed(self._context.state, entry.patient) else ""
 
     def _has_moved(self, record: bytes) -> bool:
         """Tell whether a version has left with a number. Releases before 0.7.0 stored no closure for that."""

@@ -105,6 +105,17 @@ class Closures(Follower[str]):
         """Return the freezes of a file that are in force, of any member."""
         return [each for each in self._load(patient) if each.signed.closure.count]
 
+    def is_frozen(self, patient: bytes, custodian: str = "") -> bool:
+        """Tell whether a freeze closes this member's records of a file, or its copies of a ``custodian``'s.
+
+        Attack: a member that has added one record to a file closes those of all other hospitals.
+        """
+        state, holders = self._context.state, {custodian or self._context.member, self._context.member}
+        return any(
+            any(are_one(member, each, state) for each in holders) or freezes_all(state, member, patient)
+            for member in (each.signed.closure.member for each in self.freezes(patient))
+        )
+
     def frozen_files(self) -> list[StoredClosure]:
         """Return the freezes of all files that are in force, the newest first."""
         found = (each for each in self._all() if each.signed.closure.count)

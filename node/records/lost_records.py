@@ -12,7 +12,6 @@ from threading import Lock
 from weakref import WeakKeyDictionary
 
 from node.contracts.entries import PEOPLE, RECORDS, Patient
-from node.contracts.policy import UNDATED
 from node.contracts.record_state import load_versions
 from node.records.deposits import About
 from node.records.fact_index import StoredIndex
@@ -78,7 +77,7 @@ def filled_by(lost: dict[bytes, Outline], about: About, sizes_bytes: Container[i
 
 def resembling(lost: dict[bytes, Outline], about: About) -> list[bytes]:
     """Return the lost versions that share a category and a day with a content, whatever their length is."""
-    first, last = about.days or UNDATED
+    first, last = about.days
     return [
         version
         for version, each in lost.items()

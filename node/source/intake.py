@@ -141,6 +141,10 @@ class Intake:
 
         return await in_thread(find) if numbers else []
 
+    async def is_frozen(self, patient: bytes) -> bool:
+        """Tell whether a file is frozen. Its holder may be an impostor, who would see each new record's category."""
+        return await in_thread(self._parts.closures.is_frozen, patient, reads_only=True)
+
     async def lost_erasures(self, patient: bytes) -> list[str]:
         """Return the erased records of a file whose facts are lost, so that the filing cannot recognise them."""
         known = self._parts.known

@@ -14,7 +14,6 @@ import trio
 from msgspec.structs import replace
 
 from node.config import SourceSettings
-from node.contracts.consent import is_closed_by_patient
 from node.contracts.entries import PEOPLE, acts_for, former_hospitals
 from node.contracts.signers import is_unclaimed
 from node.fhir.bundles import PART_TYPES
@@ -25,7 +24,8 @@ from node.fhir.people import contained_in, references_of
 from node.member.context import MemberContext
 from node.member.threads import in_thread
 from node.people.protections import FORGOTTEN, marks_of_ehr
-from node.people.unclaimed import Registrar
+from node.people.unclaimed import OBJECTED, Registrar
+from node.records.clearance import FROZEN
 from node.records.filing_plan import FilingError
 from node.records.labels import LabelKeyError
 from node.source.ehr import GONE, NAME, Ehr, EhrDownError, EhrError, EhrRefusedError, by_identifier
@@ -44,7 +44,6 @@ RESULTS = ("DiagnosticReport", "Observation")
 STAYS = ("Encounter", "EpisodeOfCare")
 STAYS_READ_MAX = 20
 """If resources name more unknown stays, one search for all stays is quicker than their reads."""
-OBJECTED = "registration.objected"
 PARTIAL = "source.partial"
 PART_UNREAD = "source.part_unread"
 LABELS_S = 3.0
@@ -97,6 +96,8 @@ class Pulls:
             return NOT_PERMITTED
         if await self._registrar.has_objected(patient):
             return OBJECTED
+        if await self._intake.is_frozen(patient):
+            return FROZEN
         is_forgotten = await in_thread(self._registrar.is_forgotten, await self.numbers_of(patient), reads_only=True)
         return FORGOTTEN if is_forgotten else ""
 
@@ -110,11 +111,18 @@ class Pulls:
         hospitals = (person.member, *former_hospitals(state, patient)) if person else ()
         is_own = any(acts_for(member, each, state) for each in hospitals)
         # After a claim, an objector reads her file, and so do those whom she lets in.
-        is_open = is_own_look or not (is_unclaimed(state, patient) or is_closed_by_patient(state, patient))
-        if obstacle in (FORGOTTEN, NOT_PERMITTED) or (obstacle == OBJECTED and is_open):
+        if (
+            obstacle == OBJECTED
+            and not is_own_look
+            and (is_unclaimed(state, patient) or await self._registrar.is_closed(patient))
+        ):
+            return ""
+        if obstacle == FROZEN:
+            return "identity"
+        if obstacle:
             return "not_copied" if is_own or (await self._progress.copies(patient)).entries else ""
         # The desk has not entered the number, or a restoration has lost it.
-        return "identity" if is_own and not obstacle and not await self.numbers_of(patient) else ""
+        return "identity" if is_own and not await self.numbers_of(patient) else ""
 
     async def find_labels(self, numbers: Sequence[str]) -> None:
         """Ask the EHR whether it protects a patient. If it does not answer now, the first pull learns that."""

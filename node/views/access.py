@@ -432,10 +432,14 @@ class Treatment:
         ]
         self._purposes = {purpose for grant in self._grants for purpose in grant.purposes}
 
-    def by_consent(self, *, with_emergencies: bool) -> "Treatment":
-        """Return what is left without a declared treatment, and perhaps without emergencies."""
+    def by_consent(self, *, with_emergencies: bool, since_ms: int = 0) -> "Treatment":
+        """Return what is left without a declared treatment and older grants, and perhaps without emergencies."""
         rest = copy(self)
-        rest._consents = [each for each in self._consents if each[0] != BY_TREATMENT]
+        rest._consents = [
+            (name, each)
+            for name, each in self._consents
+            if name != BY_TREATMENT and (each.is_exclusion or since_ms <= each.time_ms)
+        ]
         rest._emergencies = self._emergencies if with_emergencies else []
         return rest
 

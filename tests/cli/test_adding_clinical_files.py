@@ -66,6 +66,8 @@ def test_a_file_about_somebody_else_is_refused_by_name_birth_date_or_number(netw
     name(network, "urn:oid:2.999.7|880032", "Udo", "3.4.1955", "udo")
     others = [(FILES / each).read_bytes() for each in ("letter.hl7", "ultrasound.dcm")]
     others += [dicom(PatientID="880032"), letter(cda(number="880032").encode()), gzip.compress(others[0])]
+    udo = {"resourceType": "Patient", "identifier": [{"system": "urn:oid:2.999.7", "value": "880032"}]}
+    others += [json.dumps(each).encode() for each in (udo, udo | {"id": "p2"})]
     # Another hospital may have given her the number that Udo has here.
     own = [dicom(PatientID="880032", PatientName="TEST^PIA", PatientBirthDate="19750201"), letter(cda().encode())]
 

@@ -96,6 +96,25 @@ def test_undo_claim_gives_the_records_a_new_file_that_the_right_patient_can_clai
     assert desk("patient undo-claim 77 --reason typo", exit_code=1)["error"]["code"] == "patient.unknown"
 
 
+def test_the_holder_of_a_frozen_file_erases_only_what_has_reached_the_right_patient(desk: Desk) -> None:
+    erase = f"record erase {desk.wrongly_claimed(11, 'eraser')} --as eraser --yes"
+    desk("patient freeze 11 --reason doubt")
+    assert desk(erase, exit_code=4)["error"]["code"] == "file.frozen"
+
+    assert len(desk("patient undo-claim 11 --reason false-card")["moved"]) == 1
+    desk(erase)
+
+
+def test_undo_claim_takes_both_numbers_of_a_renumbered_patient(desk: Desk) -> None:
+    record = desk.wrongly_claimed(12, "renumbered")
+    desk(f"patient name {SYSTEM}|13 --patient renumbered --confirm")
+    desk.network.nodes["north"].patient_numbers.note_renumbering(f"{SYSTEM}|12", f"{SYSTEM}|13")
+
+    undone = desk("patient undo-claim 13 --reason false-card")
+
+    assert ([each["from"] for each in undone["moved"]], undone["kept_numbers"]) == ([record], [])
+
+
 def test_undo_claim_refuses_a_file_that_nobody_has_claimed(desk: Desk) -> None:
     desk(f"patient name {SYSTEM}|6 --given Ida --family Roth --born 1.1.1990")
     desk("patient register --without-key 6")

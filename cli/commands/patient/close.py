@@ -9,6 +9,7 @@ from caretrace.answers.record import Record
 from caretrace.client.errors import usage_error
 from caretrace.client.http import as_answer
 from caretrace.client.lookup import ask, find_acting, person_of
+from caretrace.client.people import linked_dids
 from caretrace.client.record_lists import list_records
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
@@ -66,6 +67,10 @@ def close_file(session: Session, who: str | None, patient: str | None, yes: bool
     notes = [f"to open the file again: caretrace consent end-exclusion {exclusion} --as {shlex.quote(key.name)}"]
     notes += ["each hospital's answer: caretrace record erasure RECORD"] if erased else []
     notes += ["records that the hospital closes to guardians are not erased"] if ward else []
+    for other in () if ward else filter(None, linked_dids(session, did).values()):
+        notes.append(
+            f"the linked file {session.wallet.shown(other)} is closed too; to erase it, repeat this with its key"
+        )
     return Answer(fields, facts((fields | {"erasures": f"{len(erased)} asked for"}).items()), "\n".join(notes))
 
 

@@ -47,7 +47,7 @@ def undo_claim(session: Session, number: str, reason: str, who: str | None) -> A
     undone, _ = ask(session, UNDO_CLAIM, WrongClaim(number, reason, find_did(session, who) if who else "", user_name()))
     wish = partial(NumbersToMove, numbers=(undone.number,), patient=undone.patient, reason=reason, by=user_name())
     # If the file has another number too, its undecided records may be the wrong person's own.
-    moved = move(session, wish(all=not ask(session, MOVE_NUMBERS, wish(dry_run=True))[0].kept_numbers))
+    moved = move(session, wish(all=not ask(session, MOVE_NUMBERS, wish(all=True, dry_run=True))[0].kept_numbers))
     text = f"{facts([('frozen', undone.frozen), ('new file', undone.patient)])}\n\n{moved.text}"
     return replace(moved, fields=moved.fields | {"frozen": undone.frozen}, text=text)
 

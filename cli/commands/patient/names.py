@@ -338,7 +338,9 @@ def _number_to_confirm(bundle: FilePatient) -> str:
 @click.option("--by", metavar="NAME", help="Who has decided it.  [your account]")
 @click.option("--only", is_flag=True, help="Leave the other numbers that came in the same files.")
 @click.option("--record", "records", metavar="RECORD", multiple=True, help="Move this undecided record too.")
-@click.option("--all", "is_all", is_flag=True, help="Move all undecided records too.")
+@click.option(
+    "--all", "is_all", is_flag=True, help="Move all undecided records too, and both numbers of a renumbering."
+)
 @click.option("--dry-run", is_flag=True, help="Show what would move; change nothing.")
 @reading
 def move_number(
@@ -384,6 +386,8 @@ def move(session: Session, wish: NumbersToMove) -> Answer:
     said = {"would move" if wish.dry_run else "moved": done.numbers, "stay with the other patient": done.kept_numbers}
     text = facts((f"numbers that {name}", printable(" ".join(each)) or None) for name, each in said.items())
     notes = ["check the undecided records; to move them, add --record RECORD or --all"] if done.undecided else []
+    if done.kept_numbers:
+        notes.append("the records of the numbers that stay are not moved; if these are wrong too, move them as well")
     if others := _possible_files(session, done.patient):
         notes.append(
             f"the exclusions of {', '.join(others)} apply to this patient too; if that is another person, "

@@ -11,12 +11,14 @@ from caretrace.protocol.consent import Grant
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import FinishRecovery
 from caretrace.protocol.transaction import derived_id
+from node.contracts.entries import PEOPLE
 from node.member.custodian import WithheldError
 from node.people.patient_names import Cause
 from node.people.unclaimed import Objection
 from node.records.access import KeyRequest
 from node.records.deposits import About
 from node.vault.tombstones import FILE
+from node.views.access import Treatment
 from tests.node.api.test_unclaimed_files_api import BEN, FILES, NEW, NUMBER, Town
 from tests.support.hospitals import content_of
 from tests.support.provisions import provision
@@ -127,3 +129,29 @@ async def test_after_the_claim_only_the_objector_reads_and_those_whom_she_lets_i
     assert reads == ["served", "served", "registration.objected"]
     assert await town.north.source.pulls.why_unfollowed(town.did) == "not_copied"
     assert await town.north.registrar.has_objected(town.did)
+
+
+async def test_reads_searches_and_copies_of_a_claimed_file_need_a_consent_from_after_the_objection(
+    town: Objector,
+) -> None:
+    await town.with_record()
+    await town.check(town.did, NEW)
+    assert await town.sign(FinishRecovery(town.did, NEW.sealing_key), NEW, "north") == "ok"
+    chain, everything = town.chain, provision(members=("south",), actions=("read", "share"), purposes=("TREAT",))
+
+    async def ways_out() -> list[str]:
+        state, (_, clearance) = chain.kept.state, await town.north.gatekeeper.find(town.record)
+        treatment = Treatment(state, BEN.key, PEOPLE.get(state, BEN.key), town.did, chain.time_ms)
+        codes = [
+            clearance.for_search(state, BEN.key, treatment, chain.time_s),
+            clearance.for_copy(state, "south", chain.time_s),
+        ]
+        return [*(each or "served" for each in codes), await town.read("TREAT")]
+
+    chain.grant(NEW, everything)
+    chain.time_ms += 1000
+    await town.object()
+    assert await ways_out() == ["registration.objected"] * 3
+
+    chain.grant(NEW, everything)
+    assert await ways_out() == ["served"] * 3

@@ -10,7 +10,7 @@ import pytest
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import Same, make_link
 from caretrace.protocol.access import RequestAccess
-from caretrace.protocol.consent import EndExclusion, Exclude, Provision
+from caretrace.protocol.consent import CLOSING, EndExclusion, Exclude, Provision
 from caretrace.protocol.emergency import OpenEmergency, SealedWords
 from caretrace.protocol.people import FinishRecovery, LinkIdentity, UnlinkIdentity
 from caretrace.protocol.transaction import derived_id
@@ -266,6 +266,17 @@ async def test_after_a_link_each_exclusion_covers_both_files_until_the_link_ends
     }
     town.do("identity.unlink", UnlinkIdentity(link), VERA, "north")
     assert await town.reads(town.hiv) == ["ok"]
+
+
+async def test_closing_one_file_stops_the_copying_into_a_linked_one(town: Town) -> None:
+    town.claim()
+    await town.link()
+    assert await town.south.source.pulls.obstacle(town.second) == ""
+
+    town.do("consent.exclude", Exclude(CLOSING, True), VERA, "north")
+    await town.north.link_notices.step()
+
+    assert await town.south.source.pulls.obstacle(town.second) == "registration.objected"
 
 
 async def test_a_holder_that_comes_back_without_a_link_is_told_again(town: Town) -> None:

@@ -1,8 +1,10 @@
-"""Nothing is copied from the EHR into a file that its patient has closed."""
+"""Nothing is copied from the EHR into a file that its patient has closed, or that is frozen."""
 
 from caretrace.protocol.consent import CLOSING, EndExclusion, Exclude
 from caretrace.protocol.transaction import derived_id
 from node.contracts.entries import PEOPLE
+from node.people.patient_names import Cause
+from node.source.lacks import Question
 from tests.support.ehr_town import ehr_town
 from tests.support.fhir_gateways import PIA
 from tests.support.mock_ehr import entry
@@ -20,3 +22,15 @@ async def test_a_closed_file_gets_no_copies_until_its_patient_opens_it(tmp_path)
         town.grant()
         await town.settle()
         assert PEOPLE.get(town.chain.kept.state, PIA.key).newest_record is not None
+
+
+async def test_a_frozen_file_gets_no_copies_and_says_so(tmp_path):
+    async with ehr_town(tmp_path) as town:
+        town.ehr.put(entry("Condition", "c1", "Depression"))
+        await town.north.closures.freeze(PIA.key, Cause(0, "Carla", "claim in doubt"))
+
+        gaps, _ = await town.north.gaps.find(PIA.key, Question(is_own=True))
+        await town.settle()
+
+        assert [each.cause for each in gaps] == ["identity"]
+        assert PEOPLE.get(town.chain.kept.state, PIA.key).newest_record is None
