@@ -185,11 +185,12 @@ def drill(folder: Path, takeovers: int) -> bool:
         charts, machines, rows = new_charts(cluster, takeovers), [move_to_ceph(cluster)], []
         stack.callback(lambda: [each.lose_power() for each in machines])
         machines[0].start()
+        south = Node("south", cluster.places[1].socket, PATIENCE_S)
         for number, chart in enumerate(charts, 1):
             rows.append(take_over(cluster, machines, chart))
-            tell(f"takeover {number}: " + ", ".join(f"{name} {value}" for name, value in rows[-1].items()))
-        south = Node("south", cluster.places[1].socket, PATIENCE_S)
-        double_votes = len(south.get("/v1/evidence", Json)["evidence"])
+            double_votes = len(south.get("/v1/evidence", Json)["evidence"])
+            figures = ", ".join(f"{name} {value}" for name, value in rows[-1].items())
+            tell(f"takeover {number}: {figures}, double votes so far {double_votes}")
     seconds, total = [row["seconds"] for row in rows], sum(map(Counter, rows), Counter())
     tell(f"records lost: {total['lost']} of {total['acknowledged']}; filed twice: {total['twice']}")
     tell(f"double votes: {double_votes}; connections of a replaced machine: {total['intrusions']}")
@@ -200,5 +201,7 @@ def drill(folder: Path, takeovers: int) -> bool:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser("scripts/drill", description=__doc__)
     parser.add_argument("takeovers", type=int, nargs="?", default=4, choices=range(1, 101), metavar="TAKEOVERS")
+    # Ceph and the nodes would outlive a drill that is ended.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     with TemporaryDirectory(prefix="drill", ignore_cleanup_errors=True) as scratch:
         sys.exit(not drill(Path(scratch), parser.parse_args().takeovers))
