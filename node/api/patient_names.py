@@ -244,7 +244,10 @@ class NumberMoves:
                 asked = MoveWish(
                     numbers=wish.numbers, only=wish.only, records=wish.records, all=wish.all, dry_run=wish.dry_run
                 )
-                return await self._mover.move(asked, target, cause)
+                try:
+                    return await self._mover.move(asked, target, cause)
+                finally:
+                    self._services.patient_search.on_move(target)
 
 
 # --- Names ------------------------------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
 from node.contracts.entries import PEOPLE, Patient, acts_for
-from node.contracts.signers import is_unclaimed
+from node.contracts.signers import acting_name, is_unclaimed
 from node.member.context import MemberContext
 from node.member.custodian import PeerUnreachableError
 from node.member.followers import Follower, unfinished_of
@@ -53,6 +53,19 @@ NAMESAKES_SERVICE: PeerService[NamesakeRequest, NamesakeAnswer | None] = PeerSer
 )
 
 
+class MoveNotice(Value, frozen=True):
+    """The number of the file ``old`` has moved to the file ``new``. ``height`` has both."""
+
+    old: Bytes32
+    new: Bytes32
+    height: Uint
+
+
+MOVES_SERVICE: PeerService[MoveNotice, bool] = PeerService(
+    "custody.namesake-moved", Form(MoveNotice, 128), Form(bool, 8), 3 * REQUEST_TIMEOUT_S, lambda _: False
+)
+
+
 class Namesakes(Follower[bytes]):
     """Compares the files without a key that emergencies have found, and answers other hospitals about theirs.
 
@@ -73,7 +86,11 @@ class Namesakes(Follower[bytes]):
         self._tell = tell
         self.send_notice: Callable[[bytes, str], Awaitable[None]] | None = None
         self.on_found: Callable[[], None] = lambda: None
-        search.on_emergency = self.on_emergency
+        search.on_emergency, search.on_move = self.on_emergency, self._on_move
+
+    def _on_move(self, patient: bytes) -> None:
+        self.want(patient)
+        self.on_found()
 
     async def on_emergency(self, query: Query, practitioner: bytes, found: Sequence[Match]) -> None:
         """Store that the files without a key among these must be compared, before the clinician learns of them."""
@@ -93,8 +110,11 @@ class Namesakes(Follower[bytes]):
         self.want(*await in_thread(note))
 
     async def keys_due(self) -> list[bytes]:
-        """Return the files that a hospital has not compared yet."""
-        return await in_thread(lambda: [did for did, each in self._files.all() if each.search], reads_only=True)
+        """Return the files that a hospital has not compared yet, or of whose move it must learn."""
+        return await in_thread(
+            lambda: [did for did, each in self._files.all() if each.search or each.former - each.announced],
+            reads_only=True,
+        )
 
     def on_connected(self, _member: str) -> None:
         """Ask a hospital at once when it is back."""
@@ -103,7 +123,42 @@ class Namesakes(Follower[bytes]):
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Ask the hospitals about these files. Return those for which one has not answered."""
         silent = set[str]()
-        return [patient for patient in reversed(keys) if not await self._compare(patient, silent)]
+        return [
+            each for each in reversed(keys) if not all([await self._compare(each, silent), await self._announce(each)])
+        ]
+
+    async def _announce(self, patient: bytes) -> bool:
+        """Tell of a file in place of one that hospitals know as a namesake. Return whether all have stored that."""
+        context, known = self._context, await in_thread(self._files.relations, patient, reads_only=True)
+
+        async def tell(former: tuple[bytes, str]) -> bool:
+            member, notice = (
+                acting_name(former[1], context.state),
+                MoveNotice(former[0], patient, context.ledger.head.height),
+            )
+            if member == context.member:
+                return await self._note_move(notice)
+            return not member or bool(await MOVES_SERVICE.ask(context.peers, member, notice))
+
+        left = await unfinished_of(known.former - known.announced, tell)
+        await in_thread(self._files.change, patient, partial(replace, announced=known.former - {*left}))
+        return not left
+
+    @MOVES_SERVICE.handler
+    async def on_moved(self, peer: str, notice: MoveNotice) -> bool:
+        """Let a new file's exclusions apply like the old one's. Any hospital could name it in a search's answer too."""
+        if peer not in self._search.hospitals() or not await self._context.catch_up(notice.height):
+            return False
+        return isinstance(PEOPLE.get(self._context.state, notice.new), Patient) and await self._note_move(notice)
+
+    async def _note_move(self, notice: MoveNotice) -> bool:
+        try:
+            await in_thread(self._files.note_move, notice.old, notice.new)
+        except VaultError as error:
+            log.error("the new file of a namesake cannot be stored: %s", error)
+            return False
+        self.on_found()
+        return True
 
     async def _compare(self, patient: bytes, silent: set[str]) -> bool:
         """Ask about one file, except the hospitals that were ``silent`` in this round. Return whether all answered."""

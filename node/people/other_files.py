@@ -55,6 +55,8 @@ class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
         moved: records that came from one of them, each with its id there.
         compared_by: the hospitals that have answered for a search.
         told_of: the hospitals whose file without a key this patient's list names already.
+        former: the files whose number has moved to this one, each with a hospital that knows it as a namesake.
+        announced: those of them whose hospital has learned of the move.
     """
 
     links: tuple[ProvenLink, ...] = ()
@@ -64,6 +66,8 @@ class FileRelations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     search: OpenSearch | None = None
     compared_by: frozenset[str] = frozenset()
     told_of: frozenset[str] = frozenset()
+    former: frozenset[tuple[bytes, str]] = frozenset()
+    announced: frozenset[tuple[bytes, str]] = frozenset()
 
     @property
     def possible_files(self) -> list[bytes]:
@@ -134,6 +138,24 @@ class OtherFiles:
 
         self.change(patient, added)
 
+    def pass_on(self, state: StateReader, source: bytes, target: bytes) -> None:
+        """Give a file what searches have found for another one. They have fitted the name, which follows the number."""
+        old = self.relations(source)
+        others = [each for each in old.possible_files if each != target]
+        hospitals = old.told_of | {person.member for each in others if (person := PEOPLE.get(state, each))}
+
+        def added(known: FileRelations) -> FileRelations:
+            namesakes = tuple(dict.fromkeys((*known.namesakes, *others)))
+            former = known.former | old.former | {(source, each) for each in hospitals}
+            return msgspec.structs.replace(known, namesakes=namesakes, former=former, search=known.search or old.search)
+
+        self.change(target, added)
+
+    def note_move(self, old: bytes, new: bytes) -> None:
+        """Store that the person of a namesake's file now has another one."""
+        for did in [did for did, known in self.all() if old in known.possible_files and did != new]:
+            self.add_source(did, new)
+
     def merge_namesakes(self, told: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
         """Store pairs of a file and its namesake. Return the stored pairs that are not among them."""
         given, stored = {*told}, {(did, other) for did, known in self.all() for other in known.namesakes}
@@ -179,6 +201,7 @@ def adopt_relations(old: DataKeys, own: DataKeys) -> None:
                 name: tuple(dict.fromkeys((*getattr(known, name), *getattr(theirs, name))))
                 for name in ("links", "namesakes", "separated", "moved")
             }
-            return msgspec.structs.replace(known, search=known.search or theirs.search, **more)
+            sets = {name: getattr(known, name) | getattr(theirs, name) for name in ("told_of", "former")}
+            return msgspec.structs.replace(known, search=known.search or theirs.search, **more, **sets)
 
         files.change(patient, joined)

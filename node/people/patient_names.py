@@ -980,6 +980,8 @@ class PatientSearch:
         self._files = files
         self.look_up: Callable[[Query], Awaitable[bool]] | None = None
         """Stores the names of the EHR's patients who fit an emergency's search, and tells whether it has finished."""
+        self.on_move: Callable[[bytes], None] = lambda _: None
+        """Called with a file that has got another one's number, and so its name."""
         self.on_emergency: Callable[[Query, bytes, Sequence[Match]], Awaitable[None]] | None = None
         """Gets an emergency's search, its practitioner, and this hospital's matches, before they are shown."""
         self._found: dict[tuple[bytes, bytes], tuple[int, Match]] = {}

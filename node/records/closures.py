@@ -30,6 +30,7 @@ from node.vault.errors import DataKeyDamagedError, RowDamagedError
 log = logging.getLogger("caretrace.custody")
 
 PAGE_LENGTH = 512
+START_WAIT_S = 3.0
 _KIND = "closure"
 
 
@@ -98,6 +99,7 @@ class Closures(Follower[str]):
         self._changing = trio.Lock()
         # The members whose closures this run has fetched, and those that have all of this member's.
         self._fetched, self._informed = set[str](), set[str]()
+        self._has_asked = trio.Event()
 
     # The next methods block on the disk.
 
@@ -187,6 +189,11 @@ class Closures(Follower[str]):
 
     # --- The exchange -------------------------------------------------------------------------------------------------
 
+    async def wait_for_others(self) -> None:
+        """Wait briefly until each member was asked. A restored home lacks closures, and so does one that was down."""
+        with trio.move_on_after(START_WAIT_S):
+            await self._has_asked.wait()
+
     async def keys_due(self) -> set[str]:
         """Return the members with which no exchange has ended since the start, or since the newest closure."""
         return {*self._others()} - self._informed
@@ -199,6 +206,7 @@ class Closures(Follower[str]):
             due = {*await unfinished_of(due, self._exchange_with)}
         finally:
             self._informed -= due
+        self._has_asked.set()
         return []
 
     async def _exchange_with(self, member: str) -> bool:

@@ -519,9 +519,7 @@ class NumberMover:
             linked, _ = self._other_files.linked(state, source)
             if any(has_exclusion(state, each) for each in linked) and not self._parts.closures.freezes(source):
                 self._other_files.add_source(target, source)
-            # These have fitted the name, which follows the number.
-            for namesake in {*self._other_files.relations(source).possible_files} - {target}:
-                self._other_files.add_source(target, namesake)
+            self._other_files.pass_on(state, source, target)
 
     def _keep_former_ids(self, target: bytes, old: bytes, new: bytes) -> None:
         """Let an exclusion of single records find one that has moved, also several times."""

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import trio
 from msgspec.structs import replace
 
 from caretrace.protocol.consent import Provision
@@ -17,6 +18,7 @@ from node.records.deposits import About
 from node.vault.store import SecretRows
 from tests.support.hospitals import content_of
 from tests.support.live_node import LiveChain, MemberNode
+from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import Actor, service
 
 PIA, BEN = Actor("pia"), Actor("ben")
@@ -105,15 +107,18 @@ async def test_a_misfiled_record_closes_at_the_holder_of_a_copy_and_no_new_copy_
 
 async def test_a_home_without_its_closures_gets_them_back_from_another_member(town: Town, monkeypatch) -> None:
     monkeypatch.setattr("node.records.closures.PAGE_LENGTH", 1)
+    monkeypatch.setattr("node.records.closures.START_WAIT_S", PATIENCE_S)
     record = await town.add("north")
     await town.north.closures.freeze(PIA.key, WHY)
     await town.north.closures.misfile([record], 1, None)
     await town.north.closures.step()
 
     restored = town.start("north", "restored").closures
-    await restored.step()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(restored.step)
+        await restored.wait_for_others()
 
-    assert (len(restored.freezes(PIA.key)), restored.is_misfiled(record)) == (1, True)
+        assert (len(restored.freezes(PIA.key)), restored.is_misfiled(record)) == (1, True)
 
 
 async def test_a_damaged_freeze_keeps_the_file_closed_until_another_member_returns_it(town: Town) -> None:

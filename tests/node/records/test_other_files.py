@@ -237,6 +237,23 @@ async def test_the_desk_separates_namesakes_and_a_later_search_does_not_join_the
     assert await town.reads(town.hiv) == ["ok"]
 
 
+async def test_a_hospital_learns_of_the_file_to_which_a_namesake_s_number_has_moved(town: Town) -> None:
+    await town.search()
+    await town.north.namesakes.step()
+    town.chain.register(new := Actor("vera's new key"))
+    south = town.nodes.pop("south")
+    move = {"numbers": ["urn:north|1"], "patient": encode_did(new.key), "reason": "lost key", "by": "Carla"}
+    await town.ask("north", "POST", "/v1/patient-numbers/moves", json=move)
+    town.exclude(Provision(effect="deny", members=("east",)), new)
+    await town.north.namesakes.step()
+    town.nodes["south"] = south
+    assert await town.reads(town.allergy) == ["ok"]
+
+    await town.north.namesakes.step()
+
+    assert (await town.reads(town.allergy), await town.north.namesakes.keys_due()) == ([IN_DOUBT], [])
+
+
 async def test_a_successor_knows_the_other_files(town: Town) -> None:
     await town.search()
 
