@@ -36,7 +36,7 @@ E = TypeVar("E")
 
 
 class _EntryStart(msgspec.Struct, array_like=True):
-    """The first fields of an entry of the state (docs/spec/contracts/state.md)."""
+    """The first fields of an entry of the state (docs/reference/state.md)."""
 
 
 class _Person(_EntryStart):

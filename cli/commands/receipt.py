@@ -40,7 +40,7 @@ from cli.options import FILE, INPUT, any_case, reading
 from node.access_log.lines import LINE_PROOF, Line, LogMismatchError, check_line, entry_of, is_line_proof
 
 _PERSON, _NAME = "PERSON", "NAME"
-# The state entries that have a receipt by name, and the parts of their keys (docs/spec/contracts/state.md).
+# The state entries that have a receipt by name, and the parts of their keys (docs/reference/state.md).
 STATE_KEYS: dict[str, tuple[IdKind | str, ...]] = {
     "access": (IdKind.ACCESS,),
     "case": (IdKind.CASE,),
@@ -132,7 +132,7 @@ def state(session: Session, what: str, names: tuple[str, ...], out: Path | None)
     """Fetch a proof that the ledger has an entry, or does not have it.
 
     It proves the state after the newest block, not after later ones. NAME is an id, the name of a person or member, or
-    the hexadecimal digits of a key (docs/spec/contracts/state.md). To prove that an entry does not exist, give its
+    the hexadecimal digits of a key (docs/reference/state.md). To prove that an entry does not exist, give its
     complete id.
     """
     key = _state_key(session, what, names)
@@ -307,7 +307,7 @@ def _proven_pack(proven: ProvenPack) -> dict[str, Any]:
 
 
 def _fields(value: bytes | None) -> Any:
-    """Return the fields of a value in the state, if it is more than bytes (docs/spec/contracts/state.md)."""
+    """Return the fields of a value in the state, if it is more than bytes (docs/reference/state.md)."""
     try:
         return _hexed(msgspec.msgpack.decode(value)) if value else None
     except msgspec.DecodeError:

@@ -232,6 +232,7 @@ class Transactions:
         """Add this member's signature, as the last one, to a call for which its operator decides.
 
         The body is a MessagePack array: the call's body, and the signatures of the signers before the member.
+        The member signs registrations, enrolments, their revocation, recovered keys, and reviews of emergencies.
         """
         body, signatures = await _decoded(request, _decode_sponsored)
         if len(body) > BODY_BYTES_MAX:
@@ -398,7 +399,10 @@ class Lookups:
     async def state(
         self, request: Request, key: Annotated[str, Path(max_length=KEY_HEX_MAX)], proof: bool = False
     ) -> answers.StateValue:
-        """The value of a key in the state (hexadecimal), with the proof that it has this value or none."""
+        """The value of a key in the state (hexadecimal), with the proof that it has this value or none.
+
+        Over the network, it answers only about members, the open studies, and a patient's own entry and holders.
+        """
         try:
             raw = bytes.fromhex(key)
         except ValueError:
@@ -440,7 +444,10 @@ class Events:
 
     @route("GET /v1/events", reveals=Reveals.TRANSACTIONS, view=filtered())
     async def follow(self, request: Request) -> BlockStream:
-        """One message for each block, with its height as id; ``Last-Event-ID`` resumes above a height."""
+        """One message for each block, with its height as id; ``Last-Event-ID`` resumes above a height.
+
+        The message ``bye`` means that the node stops.
+        """
         seen = request.headers.get("last-event-id", "")
         if seen and not (seen.isdecimal() and len(seen) <= DIGITS_MAX and int(seen) <= self._commits.height):
             detail = f"the newest block has height {self._commits.height}"

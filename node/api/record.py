@@ -171,6 +171,7 @@ class Records:
         ``linked``: also those of other DIDs that the patient told this member of, at most ``limit`` for each DID.
         ``overview``: count all records by category instead, and name only those of a category or of the summary.
         The patient's own look makes hospitals copy her file from their EHRs. ``export``: they compare all of it again.
+        Only a record's newest version names more than 64 ``versions``.
         """
         did = person(patient, "patient")
         is_own = is_patients(request, did)
@@ -696,6 +697,8 @@ class NewRecords:
         With ``several``, the body is a MessagePack array of up to 50 contents of the patient, of at most 16 MiB. Each
         is a map (``node.api.record``), and is added as with ``once``. One transaction registers all new ones,
         or none.
+        A map has ``content`` and ``category``, and may have ``sensitivity``, ``guessed``, ``date``, ``source``,
+        ``unless_named``, and a ``name`` for later entries. Corrections, and calls above 12 KiB, take more transactions.
         """
         system, wishes = _system(request, system), self._wishes(request, Wishes(go_on, dry_run, again, basis, by))
         patient = await self._stamped(stamp, number) if stamp else patient
@@ -998,7 +1001,10 @@ class FilingReview:
 
     @route("GET /v1/misfiled-records", reveals=Reveals.RECORDS)
     async def list_records(self, after: After = "", unstated: Unstated = ()) -> MisfiledPage:
-        """The next records of this member with a wrong filing, entered in error, or about another patient."""
+        """The next records of this member with a wrong filing, entered in error, or about another patient.
+
+        A page ends after 2 s.
+        """
         _require_categories(unstated)
         raw = typed(IdKind.RECORD, after, "after") if after else None
         records = await in_thread(lambda: list(islice(self._services.held.after(raw), PAGE_RECORDS)))

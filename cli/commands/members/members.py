@@ -964,7 +964,7 @@ class _ProvenKeys(msgspec.Struct):
 
 
 class _Member(msgspec.Struct, array_like=True):
-    """The beginning of a member's value in the state (docs/spec/contracts/state.md)."""
+    """The beginning of a member's value in the state (docs/reference/state.md)."""
 
     name: str
     organisation_key: bytes

@@ -1071,7 +1071,7 @@ def _finished(session: Session, capture_id: str) -> _Job:
 def events(session: Session, conditions: tuple[str, ...]) -> Answer:
     """List captured events, the newest first. --json writes an EPCIS document.
 
-    docs/http.md lists the parameters. To get the next page, repeat them and add the token at the end of this page.
+    docs/spec/gs1.md lists the parameters. For the next page, repeat them and add the token at the end of this page.
     """
     pairs = [condition.partition("=") for condition in conditions]
     if bad := next((name for name, sign, _ in pairs if not sign), None):
