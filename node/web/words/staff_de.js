@@ -4,6 +4,7 @@ export default {
   'page.log': 'Wer hat was gelesen?',
   'nav.judge': 'Notfälle',
   'nav.network': 'Netz',
+  'page.blocks': 'Alle Blöcke',
   'page.desk': 'Empfang',
   'nav.desk': 'Empfang',
 

@@ -4,6 +4,7 @@ export default {
   'page.log': 'Who read what',
   'nav.judge': 'Emergencies',
   'nav.network': 'Network',
+  'page.blocks': 'All blocks',
   'page.desk': 'Desk',
   'nav.desk': 'Desk',
 

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 
+import './document.mjs';
 import { deedsOf, HOUR_MS, minutesOf, seriesOf } from '../../../node/web/pages/network/figures.js';
 import { membersOf, ringOf, verdictOf } from '../../../node/web/pages/network/members.js';
 
@@ -84,4 +85,17 @@ test('a plot has gaps where the node was paused, and spans five minutes to an ho
 test('the table sums the calls of a minute, and keeps its highest time and lag', () => {
   const samples = [[0, 1, 30, 0], [10_000, 2, null, 4], [60_000, 0, null, 0]].map(([time, calls, commit, lag]) => ({ time_ms: time, calls, commit_ms: commit, lag }));
   assert.deepEqual(minutesOf(samples).map(Object.values), [[60_000, 0, null, 0], [0, 3, 30, 4]]);
+});
+
+test('the search takes a block as the pages write it, and how a transaction begins', async () => {
+  const { placeOf } = await import('../../../node/web/pages/network/blocks.js');
+  const ids = ['abcdef01', 'abcdef02', '123456789012'].map((start) => start.padEnd(64, 'f'));
+  globalThis.fetch = async (path) => Response.json({ matches: ids.filter((id) => id.startsWith(path.split('/').at(-1))) });
+  const find = (typed) => placeOf({ kind: 'staff' }, typed);
+
+  for (const typed of ['1204', 'Block 1,204', ' 1.204']) assert.deepEqual(await find(typed), ['block', '1204']);
+  assert.deepEqual(await find('ABCD EF01'), ['transaction', ids[0]]);
+  assert.deepEqual(await find('123456789012'), ['transaction', ids[2]]);
+  await assert.rejects(find('abcdef'), { code: 'lookup.ambiguous' });
+  await assert.rejects(find('Pia'), { code: 'lookup.malformed' });
 });
