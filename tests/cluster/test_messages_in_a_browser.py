@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -31,17 +32,24 @@ def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork
 def prepare(network: RunningNetwork) -> None:
     network.enrol()
     network.ask("staff", "name", "ben", "Dr Ben Osei", "--node", "south")
+    treat(network, "pia", "4712")
+
+
+def treat(network: RunningNetwork, patient: str, number: str) -> str:
+    """Give a patient two allergies at north and an emergency at south. Return the emergency."""
     active = {
         "coding": [{"system": "http://terminology.hl7.org/CodeSystem/allergyintolerance-clinical", "code": "active"}]
     }
     allergies = (
-        {"resourceType": "AllergyIntolerance", "id": name, "clinicalStatus": active, "code": {"text": name}}
+        {"resourceType": "AllergyIntolerance", "id": name + number, "clinicalStatus": active, "code": {"text": name}}
         for name in ("Penicillin", "Latex")
     )
-    import_records(network, "pia", "north", {"name": [{"given": ["Pia"], "family": "Weiss"}]}, *allergies)
-    emergency = ("access", "emergency", "--patient", "pia", "--reason", "OVRER", "--words", SAID)
-    network.ask(*emergency, "--as", "ben", "--node", "south")
+    person = {"name": [{"given": [patient.title()], "family": "Weiss"}]}
+    import_records(network, patient, "north", person, *allergies, number=number)
+    emergency = ("access", "emergency", "--patient", patient, "--reason", "OVRER", "--words", SAID)
+    case: str = network.ask(*emergency, "--as", "ben", "--node", "south")["case"]
     network.settle()
+    return case
 
 
 def pages_of(network: RunningNetwork) -> str:
@@ -72,6 +80,41 @@ def test_each_request_ends_with_its_answer_on_the_patients_screen(network: Runni
         read_the_answers(phone, network)
 
 
+def test_a_guardian_asks_in_german_and_gets_each_answer(network: RunningNetwork, tmp_path: Path) -> None:
+    for name in ("kim", "gerd"):
+        network.ask("key", "new", name, "--no-passphrase")
+        network.ask("patient", "register", "--as", name, "--node", "north")
+    network.settle()
+    case, paper = treat(network, "kim", "4713"), str(tmp_path / "guardian.json")
+    appointing = ("kim", "--guardian", "gerd", "--scope", "read", "--scope", "consent", "--until", "30d")
+    network.ask(
+        "patient", "appoint-guardian", *appointing, "--second", "south", "--for-second", paper, "--node", "north"
+    )
+    network.ask("patient", "confirm-guardian", paper, "--yes", "--node", "south")
+    network.settle()
+    with browsing("de") as phone:
+        sign_in(phone, pages_of(network), network, "gerd")
+        act_for(phone, "Kim")
+        complain(phone)
+        ask_about(phone, "Penicillin", ".correct", "Kim verträgt Penicillin.")
+        ask_about(phone, "Latex", ".erase", "")
+        for node in map(network.node, ("north", "south")):
+            asked = {"patient": network.ask("key", "show", "kim")["did"], "by": "Ruth Meier"}
+            for each in node.post("/v1/officer/requests", asked, Json)["requests"]:
+                node.post("/v1/officer/answer", asked | {"id": each["id"], "outcome": "agreed", "words": "Gern."}, Json)
+        phone.press("nav a", "Start")
+        phone.press("[data-news] a")
+        for kind in ("complaint", "correction", "erasure"):
+            phone.see(f"[data-message={kind}] [data-state=agreed]", "Gern.")
+        # Before protocol version 5, the ledger lets only the patient erase.
+        phone.see("[data-erasure=open]", "nicht gelöscht")
+        check(phone)
+    with staff_pages(network, "north") as officer:
+        officer.see("[data-task=emergency]", "Pia Weiss")
+        officer.press(f"[data-task=emergency] a[href$='{case}']")
+        assert "Pia Weiss" not in officer.see("main[data-page=judge]", "Kim Weiss")
+
+
 def test_a_patient_gets_a_notice_prints_her_file_and_hides_a_topic_from_her_helper(network: RunningNetwork) -> None:
     pia = network.ask("key", "show", "pia")["did"]
     network.ask("key", "new", "dora", "--no-passphrase")
@@ -89,9 +132,7 @@ def test_a_patient_gets_a_notice_prints_her_file_and_hides_a_topic_from_her_help
         sign_in(phone, pages_of(network), network, "dora")
         phone.resize(*PHONE)
         phone.see("[data-news=unjustified]", "About Pia Weiss")
-        phone.press("#family summary")
-        phone.press("#family button", "Pia")
-        phone.see("#acts")
+        act_for(phone, "Pia")
         complain(phone)
     with browsing() as phone:
         sign_in(phone, pages_of(network), network, "pia")
@@ -101,6 +142,7 @@ def test_a_patient_gets_a_notice_prints_her_file_and_hides_a_topic_from_her_help
         phone.see("[data-message=complaint]", "from somebody who acts for you")
         check(phone)
         print_the_file(phone)
+        phone.see(f"#foot a[href='{NOTICE}']", "Privacy notice")
         phone.press("#foot a", "Help")
         phone.press("summary", "My phone is lost")
         assert phone.run("return document.querySelector('#notice').href") == NOTICE
@@ -113,6 +155,12 @@ def test_a_patient_gets_a_notice_prints_her_file_and_hides_a_topic_from_her_help
     hiding = network.ask("consent", "list", "--patient", "pia", "--node", "north")["consents"][0]
     assert hiding["kind"] == "exclusion"
     assert hiding["provision"]["practitioners"] == [network.ask("key", "show", "dora")["did"]]
+
+
+def act_for(phone: Browser, name: str) -> None:
+    phone.press("#family summary")
+    phone.press("#family button", name)
+    phone.see("#acts")
 
 
 def print_the_file(phone: Browser) -> None:
@@ -136,14 +184,14 @@ def complain(phone: Browser) -> None:
     phone.write("dialog textarea", COMPLAINT)
     check(phone)
     phone.press("#request button")
-    phone.see("#said", "Your request has reached South Hospital")
-    assert "should answer by" in phone.see("[data-message=complaint]", COMPLAINT)
+    phone.see("#said", "South")
+    phone.see("[data-message=complaint]:has([data-state=open])", COMPLAINT)
 
 
 def ask_about(phone: Browser, title: str, button: str, words: str) -> None:
-    phone.press("nav a", "Records")
-    if button == ".correct":
-        phone.press("main button", "Open the summary")
+    """Send a request with four taps from the first page."""
+    phone.press("nav a[href='#home']")
+    phone.press("#new a")
     phone.press("button.record", title)
     phone.see(f"dialog {button}")
     check(phone)

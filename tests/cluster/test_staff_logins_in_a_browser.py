@@ -258,13 +258,15 @@ def ask_for_a_consent(pc: Browser, patient: str) -> None:
     check(pc, NOT_LET_IN)
 
 
-def import_records(network: RunningNetwork, who: str, node: str, *resources: dict[str, Any]) -> None:
-    """Import resources, of which the first is the Patient with the id 4712."""
-    path, about = network.folder / "records.json", {"reference": "Patient/4712"}
+def import_records(
+    network: RunningNetwork, who: str, node: str, *resources: dict[str, Any], number: str = "4712"
+) -> None:
+    """Import resources, of which the first is the Patient. Its id is ``number``."""
+    path, about = network.folder / "records.json", {"reference": f"Patient/{number}"}
     records = [each | {"patient" if "Allergy" in each["resourceType"] else "subject": about} for each in resources[1:]]
-    entries = [{"resource": each} for each in (resources[0] | {"resourceType": "Patient", "id": "4712"}, *records)]
+    entries = [{"resource": each} for each in (resources[0] | {"resourceType": "Patient", "id": number}, *records)]
     path.write_text(json.dumps({"resourceType": "Bundle", "entry": entries}))
-    network.ask("record", "import", str(path), "--patient", who, "--confirm", "4712", "--node", node)
+    network.ask("record", "import", str(path), "--patient", who, "--confirm", number, "--node", node)
     network.settle()
 
 

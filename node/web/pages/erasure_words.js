@@ -9,7 +9,7 @@ import { html, omitted } from './template.js';
  */
 async function ofRecord({ me, names, offers }, record) {
   const { status, holders, never_answered: gone } = await get(me, `/v1/records/${record}/erasure`);
-  if (status === 'not-requested') return [];
+  if (status === 'not-requested') return [html`<li data-erasure="open">${words('erasure.notErased')}</li>`];
   return holders.map((/** @type {any} */ { member, answer, destroyed, basis, until, transaction }) => {
     const law = hasWords(`erasure.basis.${basis}`) ? words(`erasure.basis.${basis}`) : basis;
     const state = answer ?? (gone.includes(member) ? 'gone' : 'waiting');

@@ -48,7 +48,7 @@ export async function show(here) {
       </section>
       <div class="stack">
         ${patient === me.did ? (about.successions ?? []).map((/** @type {any} */ each) => successionCard(names, each)) : omitted}
-        ${part('new', words('home.new'), records, '#records', words('home.toRecords'))}
+        ${part('new', words('home.new'), records, '#records/summary', words('home.toRecords'))}
         ${readers ? part('readers', words('home.readers'), readers, '#allowed', words('home.toSharing')) : omitted}
         ${part('to-messages', words('page.messages'), html`<p>${words('home.messages')}</p>`, '#messages', words('home.toMessages'))}
       </div>

@@ -23,7 +23,9 @@ function records(here, overview) {
   if (!keepers.length) return [!overview.incomplete && nothing(words('records.none'))];
   const file = new RecordFile(here, patient, ownPurpose(here), overview);
   const chart = file.kinds.length > 0 && new Chart(file, { isPlain: true });
-  if (chart) chart.resume();
+  // The link on Home has already asked for the summary.
+  if (chart && here.argument === 'summary') chart.open();
+  else if (chart) chart.resume();
   const wrong = doing(async () => {
     const { askAnything, prepare } = await import('./request_forms.js');
     await prepare();

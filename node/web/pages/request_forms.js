@@ -49,6 +49,8 @@ function showForm(here, title, fields, send, below = omitted) {
   });
   close();
   ask(title, html`<form id="request" class="stack" @submit=${submit}>${fields}</form>${below}`);
+  // If the words are the only question, typing needs no tap.
+  /** @type {HTMLElement | null} */ (document.querySelector('dialog[open] #request:not(:has(fieldset)) textarea[required]'))?.focus();
 }
 
 /** @type {(here: any, hospital: string) => { told: string }} */
@@ -125,7 +127,7 @@ export async function askForCorrection(here, record, title) {
 export async function askForErasure(here, record, title) {
   const { me, names } = here;
   const [{ present_custodian: hospital, versions }, isPermitted] = await Promise.all([get(me, `/v1/records/${record}`), mayErase(here)]);
-  if (!isPermitted) return say(words('requesting.mayNotErase'), true);
+  if (!isPermitted) return askHospitalToErase(here, hospital, record, title);
   return showForm(here, words('requesting.erasure'), html`
     <p class="subject">${title}</p>
     <p><strong>${words('requesting.eraseDanger')}</strong></p>
@@ -138,6 +140,23 @@ export async function askForErasure(here, record, title) {
     await eraseRecords(here, all.filter(({ erasure }) => !erasure).map((each) => each.record));
     const missed = await askToErase(here, [hospital], record, { words: typed(form, 'words'), about: shortened(title) });
     return { told: `${words('requesting.erased')} ${missed}`.trim(), isWrong: Boolean(missed) };
+  });
+}
+
+/**
+ * For somebody who acts for a patient, and whom the ledger does not let erase.
+ * @param {any} here
+ * @param {string} hospital
+ * @param {string} record
+ * @param {string} title
+ */
+function askHospitalToErase(here, hospital, record, title) {
+  const { me, patient } = here;
+  showForm(here, words('requesting.askErasure'), html`
+    <p class="subject">${title}</p><p>${words('requesting.mayNotErase')}</p>${wordsField(words('requesting.eraseWhy'), false)}${sending(here, hospital)}`,
+  async (form, id) => {
+    await sendRequest(me, { hospital, patient, kind: 'erasure', id, record, details: { words: typed(form, 'words'), about: shortened(title) } });
+    return sent(here, hospital);
   });
 }
 

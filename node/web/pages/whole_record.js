@@ -104,7 +104,7 @@ function requestButtons({ here, patient }, record, title) {
     await forms[form](here, record, title);
   });
   return [h('button', { class: 'correct wide', onclick: opening('askForCorrection') }, words('records.correct')),
-    h('button', { class: 'erase', onclick: opening('askForErasure') }, words('records.erase'))];
+    h('button', { class: 'erase wide', onclick: opening('askForErasure') }, words('records.erase'))];
 }
 
 /**
@@ -118,7 +118,7 @@ function recordOf(file, record, isOpen) {
   const heading = headingOf(file, record, resource);
   const body = h('div', { class: 'stack' });
   const actions = () => h('p', { class: 'row' }, requestButtons(file, record, heading),
-    h('button', { onclick: () => save(content, record.slice(0, 12)) }, words('whole.save')));
+    h('button', { class: 'plain', onclick: () => save(content, record.slice(0, 12)) }, words('whole.save')));
   const fill = () => body.replaceChildren(...(resource
     ? [...inWords(file, record), h('details', { class: 'source-fold' }, h('summary', {}, words('whole.source')), elementsOf(resource, 0))]
     : [h('p', { class: 'written' }, textOf(content) || words('whole.inFile'))]), actions());

@@ -19,7 +19,7 @@ export default {
   'home.added': 'Neu in Ihrer Akte: {what}.',
   'home.addedMany': 'Mindestens {count} Einträge sind hinzugekommen.',
   'home.nothingNew': 'Es ist kein Eintrag hinzugekommen.',
-  'home.toRecords': 'Meine Akte öffnen',
+  'home.toRecords': 'Meine Akte lesen, berichtigen oder löschen',
   'home.readers': 'Wer Zugriff hat',
   'home.inEmergency': '{who}, im Notfall',
   'home.everybody': 'Personal aller Krankenhäuser',

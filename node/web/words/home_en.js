@@ -19,7 +19,7 @@ export default {
   'home.added': 'Added to your records: {what}.',
   'home.addedMany': 'At least {count} records were added.',
   'home.nothingNew': 'No record was added.',
-  'home.toRecords': 'Open my records',
+  'home.toRecords': 'Read, correct or erase my records',
   'home.readers': 'Who has access',
   'home.inEmergency': '{who}, in an emergency',
   'home.everybody': 'Staff of all hospitals',

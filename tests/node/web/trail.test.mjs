@@ -268,7 +268,7 @@ test('on an upgraded network the page says since when nothing is missing, and st
 
 test('with a linked key the page does not say complete', async () => {
   const { wording } = await seen(week, { answers: { '/v1/links': { links: [{ link: 'l-1' }] } } });
-  assert.match(wording, /Checked in part.*Another key is linked to this one/);
+  assert.match(wording, /Checked in part.*Another account is linked to this one/);
   assert.doesNotMatch(wording, /Checked today/);
 });
 

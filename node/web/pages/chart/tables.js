@@ -32,7 +32,7 @@ function rowOf(contents, line, section) {
     <th scope="rowgroup">${markOf(mark, contents.isPlain)}${titleOf(contents, line)}</th>
     <td class=${isProse ? 'amount prose' : 'amount'} colspan=${isProse ? 3 : 1}>${isResult ? unbroken(value) : clausesOf(value)}${
       flag ? html` <span class="flag">${flag}</span>` : omitted}</td>
-    ${isResult && !isProse ? html`<td class="range">${range ? range.split(/( )/).map(unbroken) : html`<span class="note">${words('chart.noRange')}</span>`}</td><td class="plotted">${
+    ${isResult && !isProse ? html`<td class="range" data-title=${words('chart.column.range')}>${range ? range.split(/( )/).map(unbroken) : html`<span class="note">${words('chart.noRange')}</span>`}</td><td class="plotted">${
       series ? sparkline(series, () => openLine(contents, line)) : omitted}</td>` : omitted}
     <td class="date">${clausesOf(dateOf(line))}</td>
     <td class="source">${hospitals.join(', ')}</td></tr>

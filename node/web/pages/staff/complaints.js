@@ -100,8 +100,9 @@ function rowsOf({ names }, looks) {
 function deedsOf(lines) {
   const alike = new Map();
   for (const line of lines) {
-    if (!alike.has(deed(line))) alike.set(deed(line), []);
-    alike.get(deed(line)).push(line);
+    const kind = deed(line, []);
+    if (!alike.has(kind)) alike.set(kind, []);
+    alike.get(kind).push(line);
   }
   return [...alike.values()].map((same) => {
     const isRead = same[0].origin === 'ledger' && same[0].action === 'read' && hasRead(same[0]);
