@@ -123,6 +123,10 @@ class Answer:
         """Return the answer with a summary that costs no request."""
         return self.summarised(lambda: Summary(sentence, details, body, mark))
 
+    def headed(self, sentence: str, mark: Mark | None = None) -> Self:
+        """Return the answer with a sentence above its whole text."""
+        return self.said(sentence, body=self.text, mark=mark)
+
     def followed_by(self, text: str) -> Self:
         """Return the answer with more text, which its summary does not replace."""
         return replace(self, text=self.text + text)

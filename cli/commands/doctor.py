@@ -37,6 +37,7 @@ from cli.layout import Verdict, table
 from cli.options import reading
 from cli.running import check_membership, last_ending
 from cli.session import home_of_node
+from cli.summary import Mark, counted
 from node.access_log.intake import SOURCES
 from node.access_log.lines import GAP_CAUSES, SourceState
 from node.config import (
@@ -115,7 +116,11 @@ def doctor(session: Session) -> Answer:
     rows = [[each.subject, Verdict(each.state), each.detail, each.try_this] for each in findings]
     text = table(["", "", "FOUND", "TRY"], rows, "nothing was checked")
     fields = {"home": str(home.path), "well": is_well, "findings": [asdict(finding) for finding in findings]}
-    return Answer(fields, text, exit_code=Exit.OK if is_well else Exit.UNHEALTHY)
+    faults, doubts = (sum(each.state == state for each in findings) for state in ("bad", "doubtful"))
+    sentence = f"{counted(len(findings), 'check')} found {counted(faults, 'fault')} and {counted(doubts, 'doubt')}."
+    return Answer(fields, text, exit_code=Exit.OK if is_well else Exit.UNHEALTHY).headed(
+        sentence, Mark.BAD if faults else Mark.WARNING if doubts else Mark.GOOD
+    )
 
 
 def examine(home: Home, ask_status: Callable[[], Json]) -> Iterator[Finding]:

@@ -28,6 +28,7 @@ from cli.layout import facts
 from cli.options import FILE, FOLDER, new_passphrase
 from cli.passphrases import Passphrases
 from cli.session import home_of
+from cli.summary import Mark
 from node.config import multiaddr
 
 _ANSWER_S = 25
@@ -126,7 +127,9 @@ def init(
         warning += f"\n\nNote: {_NOT_APART}"
     if retain_years is None:
         warning += f"\n\nNote: {RETENTION_UNSET}. Before the first record, {SET_RETENTION}."
-    return Answer(fields | {"retain_years": retain_years}, f"{facts(fields.items())}\n\n{warning}")
+    return Answer(fields | {"retain_years": retain_years}, f"{facts(fields.items())}\n\n{warning}").headed(
+        f"{name} has a home and keys.", Mark.GOOD
+    )
 
 
 def _ask_retention() -> int | None:

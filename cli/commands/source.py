@@ -35,6 +35,7 @@ from cli.layout import facts, printable, table
 from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
+from cli.summary import Mark, counted
 from node.config import SOURCE_SEARCHES, Config, Home, load_config
 from node.source.bulk import JOB, MANIFEST, ExportError, ExportIndex, ExportWish, fetch_export
 from node.source.checks import check_emergency, check_file
@@ -172,7 +173,11 @@ def status(session: Session) -> Answer:
         ("files waiting", waiting),
         ("problems", f"{found.problems}: caretrace source problems" if found.problems else 0),
     )
-    return Answer(msgspec.to_builtins(found), facts(pairs), "", Exit.ERROR if found.outage else Exit.OK)
+    waits = f"{counted(found.waiting, 'file')} waiting, {counted(found.problems, 'problem')}."
+    sentence = "The EHR cannot be read." if found.outage else waits
+    return Answer(msgspec.to_builtins(found), facts(pairs), "", Exit.ERROR if found.outage else Exit.OK).headed(
+        sentence, Mark.BAD if found.outage else Mark.WARNING if found.problems else None
+    )
 
 
 @source.command("problems", example="caretrace source problems --node north")

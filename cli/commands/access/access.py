@@ -235,4 +235,4 @@ def login(session: Session, thing: str) -> Answer:
         "token": said.jti,
     }
     proven = {"login": proof.login, "key": proof.key, "said": proof.said}
-    return Answer(shown | proven, facts(shown.items()))
+    return Answer(shown | proven, facts(shown.items())).headed(f"{said.sub} was logged in for {short(found)}.")

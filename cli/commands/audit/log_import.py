@@ -24,6 +24,7 @@ from cli.local_time import time_cell, zone_title
 from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
+from cli.summary import Mark, counted
 from node.access_log.days import zone_name, zone_of
 from node.access_log.formats import NOT_UTF8, Delivery
 from node.access_log.intake import (
@@ -123,7 +124,10 @@ def import_log(session: Session, file: Path, source: str | None, dry_run: bool) 
         notes.append(f"no patient will see {unplaced} of the events: {UNPLACED}. Let the source name the patient.")
     exit_code = Exit.USAGE if failed else Exit.ERROR if report.refused else Exit.OK
     note = "\n".join(filter(None, [*dict.fromkeys(notes), forms_note(sender.shortened), *failed]))
-    return Answer(fields | {"unreadable": failed}, "\n\n".join(filter(None, parts)), note, exit_code)
+    sentence = f"Tried {file}." if dry_run else f"Imported {counted(report.lines, 'line')} from {file}."
+    return Answer(fields | {"unreadable": failed}, "\n\n".join(filter(None, parts)), note, exit_code).headed(
+        sentence, Mark.GOOD
+    )
 
 
 def refusal_table(report: Report) -> str:

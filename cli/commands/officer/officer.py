@@ -20,6 +20,7 @@ from cli.layout import facts, table
 from cli.local_time import Zone, hospital_zone, local_time, with_local_times
 from cli.options import concerned, reading, user_name, with_options
 from cli.own_log import answer_list, delivered_days, fetch_list
+from cli.summary import Mark, counted
 from cli.times import SINCE, UP_TO
 from cli.trail_forms import as_csv, as_spreadsheet, settle
 from node.access_log.lines import with_marks
@@ -187,7 +188,7 @@ def complaint(session: Session, number: str, patient: str, note: str, by: str, *
         replace=flags["replaces"],
         answered=flags["answered"],
     )
-    return Answer(fields, _about(noted))
+    return Answer(fields, _about(noted)).headed(f"The complaint {number} is saved.", Mark.GOOD)
 
 
 @officer.command(example="caretrace officer complaints --node north")
@@ -301,7 +302,13 @@ def _flat(row: Json) -> Json:
 
 
 def _in_form(
-    fields: Json, form: str, rows: Sequence[Json], parts: Iterable[str], note: str, first: Sequence[str] = ()
+    sentence: str,
+    fields: Json,
+    form: str,
+    rows: Sequence[Json],
+    parts: Iterable[str],
+    note: str,
+    first: Sequence[str] = (),
 ) -> Answer:
     """Answer with ``parts`` for people, or with the rows as a table for programs or spreadsheets."""
     settle(form)
@@ -310,7 +317,7 @@ def _in_form(
         return Answer(fields, as_csv(flat, first), note)
     if form == "excel":
         return Answer(fields, note=note, data=as_spreadsheet(flat, first))
-    return Answer(fields, "\n\n".join(filter(None, (*parts, note))))
+    return Answer(fields, "\n\n".join(filter(None, (*parts, note)))).headed(sentence)
 
 
 def _cut(shown: int, total: int) -> str:
@@ -338,7 +345,14 @@ def person(session: Session, people: Sequence[str], form: str, **asked: Any) -> 
         _cut(len(searches), found.searches_total),
         f"{found.searches_damaged} notes of searches are damaged." * bool(found.searches_damaged),
     ]
-    return _in_form(fields, form, fields["visits"], parts, _cut(len(found.visits), found.total))
+    return _in_form(
+        f"Found {counted(found.accesses, 'access', 'accesses')}.",
+        fields,
+        form,
+        fields["visits"],
+        parts,
+        _cut(len(found.visits), found.total),
+    )
 
 
 @officer.command(example="caretrace officer unusual --node north\ncaretrace officer unusual --from 1d --node north")
@@ -365,7 +379,9 @@ def unusual(session: Session, form: str, **asked: Any) -> Answer:
         table(("LOOK", "WHY", *_VISIT, "VERDICT"), rows, "The checks that ran have found nothing."),
     ]
     note = "\n".join([*_gaps(found.gaps), _cut(len(rows), found.unusual)]).strip()
-    return _in_form(fields, form, fields["looks"], parts, note)
+    return _in_form(
+        f"Unusual: {found.unusual:,} of {counted(found.visits, 'look')}.", fields, form, fields["looks"], parts, note
+    )
 
 
 @officer.command(example="caretrace officer cases --node north\ncaretrace officer cases c3fa9c01b2 --node north")
@@ -401,7 +417,9 @@ def cases(session: Session, case: str, looks: int | None, **asked: Any) -> Answe
             ]
         ).strip(),
     ]
-    return Answer(fields, "\n\n".join(filter(None, parts)))
+    return Answer(fields, "\n\n".join(filter(None, parts))).headed(
+        f"Open: {found.open:,} of {counted(found.total, 'case')}."
+    )
 
 
 def _subject(case: answers.OfficerCase) -> str:
@@ -453,7 +471,9 @@ def review(
     signed, fields = _ask(
         session, operations.REVIEW, by, list_id=list_id, note=note, keep_open=keep_open, findings=findings
     )
-    return Answer(fields, _review(signed), "Keep the digest outside this node, for example on the printout.")
+    return Answer(fields, _review(signed), "Keep the digest outside this node, for example on the printout.").headed(
+        "The review is signed.", Mark.GOOD
+    )
 
 
 def _review(review: answers.SignedReview) -> str:
@@ -500,7 +520,10 @@ def reviews(session: Session, **asked: Any) -> Answer:
         result = f"The reviews are NOT as they were signed. {found.mismatch or 'See CHANGED above.'}"
     lost = "The log has lost seals, as after a restore. Reviews in them are missing." * found.lost_seals
     text = "\n\n".join(filter(None, [*map(_review, found.reviews), result, lost]))
-    return Answer(fields, text, exit_code=Exit.OK if found.is_intact else Exit.UNVERIFIED)
+    mark = Mark.BAD if not found.is_intact else Mark.WARNING if lost else Mark.GOOD
+    return Answer(fields, text, exit_code=Exit.OK if found.is_intact else Exit.UNVERIFIED).headed(
+        f"The reviews are {'as' if found.is_intact else 'NOT as'} they were signed.", mark
+    )
 
 
 @officer.command(
@@ -561,7 +584,13 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
     note = f"Covered: these accounts in {', '.join(['CareTrace', *sources])}. Other accesses are not listed."
     note = "\n".join([note, *map(delivered_days, found.coverage)])
     return _in_form(
-        fields, form, [{name: each[name] for name in _AFFECTED} for each in fields["patients"]], parts, note, _AFFECTED
+        f"The breach affects {counted(len(found.patients), 'patient')}.",
+        fields,
+        form,
+        [{name: each[name] for name in _AFFECTED} for each in fields["patients"]],
+        parts,
+        note,
+        _AFFECTED,
     )
 
 
@@ -581,7 +610,9 @@ def deliveries(session: Session, **asked: Any) -> Answer:
         for each in found.deliveries
     ]
     text = table(("DELIVERY", "SOURCE", "FILE", "IMPORTED", "DAYS", "NEW LINES", "MISTAKEN"), rows, "no file is listed")
-    return Answer(fields, "\n".join([text, "", *map(delivered_days, found.coverage)]), _cut(len(rows), found.total))
+    return Answer(
+        fields, "\n".join([text, "", *map(delivered_days, found.coverage)]), _cut(len(rows), found.total)
+    ).headed(f"The log has lines from {counted(found.total, 'file')}.")
 
 
 @officer.command(

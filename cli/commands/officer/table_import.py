@@ -21,6 +21,7 @@ from cli.layout import facts, table
 from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
+from cli.summary import Mark, counted
 from node.access_log.days import zone_name
 from node.access_log.formats import KINDS, Delivery, Kind, TableRow, read_fields
 from node.access_log.intake import (
@@ -96,7 +97,10 @@ def import_table(session: Session, kind: str, file: Path, columns: Sequence[str]
     text = f"{facts(shown.items())}\n\n{table(('REFUSED', 'FIRST AT', 'FIELD', 'WHY'), listed, '')}".strip()
     fields["refusals"] = [dict(zip(("count", "first", "element", "reason"), each, strict=True)) for each in listed]
     fields["shortened"], note = len({*stored.shortened}), f"{guess}\n{forms_note({*stored.shortened})}".strip()
-    return Answer(fields, text, note, Exit.ERROR if refused else Exit.OK)
+    sentence = (
+        f"{'Would store' if chosen['dry_run'] else 'Stored'} {len(rows):,} of {counted(len(rows) + refused, 'row')}."
+    )
+    return Answer(fields, text, note, Exit.ERROR if refused else Exit.OK).headed(sentence, Mark.GOOD)
 
 
 def _source_of_table(config: Config, chosen: dict[str, Any]) -> LogSource:

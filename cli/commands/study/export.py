@@ -38,9 +38,10 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
 from cli.command import Answer
 from cli.commands.study.tables import NOTICE, DataSet
-from cli.layout import facts, printable
+from cli.layout import facts, printable, short
 from cli.progress import Progress
 from cli.sealed_research import opening, proven_service_key
+from cli.summary import Mark, counted
 from node.research.sealed_views import LinesWritten, LockedViews, Part, PatientViews, Roll, open_signed, unlock_views
 
 T = TypeVar("T")
@@ -204,7 +205,11 @@ def export(session: Session, key: Key, study: str, out: Path, *, only_withdrawal
     shown = ("study", "permitting", "patients", "records", "withdrawn_now")
     left_out = [f"Left out: {count} {reason}." for reason, count in fields["left_out"].items()]
     note = "\n".join([*_gap_words(fields.get("incomplete", [])), *left_out, NOTICE])
-    return Answer(fields | {"folder": str(out)}, facts((name, fields[name]) for name in shown), note)
+    sentence = f"{out} has {counted(fields['records'], 'record')} of {counted(fields['patients'], 'patient')}."
+    details = short(study), f"permitting: {fields['permitting']}", f"withdrawn now: {fields['withdrawn_now']}"
+    return Answer(fields | {"folder": str(out)}, facts((name, fields[name]) for name in shown), note).said(
+        sentence, *details, mark=Mark.WARNING if fields.get("incomplete") else Mark.GOOD
+    )
 
 
 def _fetch(session: Session, key: Key, secrets: Mapping[str, bytes], members: _Members, data: DataSet) -> Json:
