@@ -21,9 +21,10 @@ from caretrace.protocol.consent import CLOSING, Exclude, ExclusionSet
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from cli.command import Answer, Verb
-from cli.layout import facts
+from cli.layout import facts, short
 from cli.lookup import grantees
 from cli.options import signing
+from cli.summary import counted
 from cli.writing import confirm_second
 
 GUARDIANS_ERASE_SINCE = 5
@@ -71,7 +72,9 @@ def close_file(session: Session, who: str | None, patient: str | None, yes: bool
         notes.append(
             f"the linked file {session.wallet.shown(other)} is closed too; to erase it, repeat this with its key"
         )
-    return Answer(fields, facts((fields | {"erasures": f"{len(erased)} asked for"}).items()), "\n".join(notes))
+    return Answer(fields, facts((fields | {"erasures": f"{len(erased)} asked for"}).items()), "\n".join(notes)).said(
+        f"The file is closed, and the erasure of {counted(len(erased), 'record')} is asked for.", short(exclusion)
+    )
 
 
 def _require_guardian(session: Session, patient: str, key: Key) -> None:

@@ -6,7 +6,7 @@ from functools import partial
 import click
 import msgspec
 
-from caretrace.answers.patient_names import Freezes
+from caretrace.answers.patient_names import Freeze, Freezes
 from caretrace.client.errors import usage_error
 from caretrace.client.lookup import ask, find_did
 from caretrace.client.session import Session
@@ -28,6 +28,7 @@ from cli.commands.patient.names import move
 from cli.commands.patient.unclaimed import find_file
 from cli.layout import facts, printable, table
 from cli.options import reading, user_name
+from cli.summary import counted
 
 _patient = click.argument("patient", metavar="NUMBER|DID")
 _reason = click.option("--reason", required=True, help="Why. The hospital's node keeps it.")
@@ -87,13 +88,24 @@ def freezes(session: Session) -> Answer:
     return _freezes(ask(session, FREEZES, NoQuestion())[0], "no file is frozen")
 
 
+def _freeze_words(freeze: Freeze) -> str:
+    waiting = f"not told yet: {', '.join(freeze.not_told)}" if freeze.not_told else ""
+    return "; ".join(
+        filter(None, (f"{freeze.time} at {freeze.member}", freeze.by and f"by {freeze.by}", freeze.reason, waiting))
+    )
+
+
 def _freezes(found: Freezes, if_none: str) -> Answer:
     rows = [
         [e.patient, e.time, e.member, printable(e.by or "-"), printable(e.reason or "-"), " ".join(e.not_told) or "-"]
         for e in found.freezes
     ]
     heads = ["FILE", "FROZEN", "AT", "BY", "REASON", "NOT TOLD YET"]
-    return Answer(msgspec.to_builtins(found), table(heads, rows, if_none))
+    shown = Answer(msgspec.to_builtins(found), table(heads, rows, if_none))
+    if not found.freezes:
+        return shown
+    brief = table(["FILE", "FROZEN"], [[each.patient, _freeze_words(each)] for each in found.freezes], "")
+    return shown.said(f"Frozen: {counted(len(rows), 'file')}.", body=brief, mark=None)
 
 
 @click.command("other-files", cls=Verb, example="caretrace patient other-files 4712 --node south")

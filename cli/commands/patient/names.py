@@ -419,11 +419,11 @@ def show_number(session: Session, number: str) -> Answer:
     trace, fields = ask(session, NUMBER_HISTORY, OneNumber(number))
     rows = [[each.time, each.from_, each.to, each.by, each.reason] for each in trace.moves]
     moves = table(["TIME", "FROM", "TO", "BY", "REASON"], rows, "it was never moved")
-    shown = session.wallet.shown
-    brief = [[each.time, shown(each.from_), shown(each.to), each.by, each.reason] for each in trace.moves]
-    return Answer(fields, f"{facts([('patient', trace.patient)])}\n\n{moves}").said(
-        f"{trace.number} belongs to {shown(trace.patient)}.",
-        trace.patient,
-        body=table(["MOVED", "FROM", "TO", "BY", "REASON"], brief, moves),
-        mark=None,
-    )
+
+    def summary() -> Summary:
+        shown = session.wallet.shown
+        brief = [[each.time, shown(each.from_), shown(each.to), each.by, each.reason] for each in trace.moves]
+        body = table(["MOVED", "FROM", "TO", "BY", "REASON"], brief, moves)
+        return Summary(f"{trace.number} belongs to {shown(trace.patient)}.", [trace.patient], body, None)
+
+    return Answer(fields, f"{facts([('patient', trace.patient)])}\n\n{moves}").summarised(summary)
