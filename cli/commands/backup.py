@@ -270,7 +270,9 @@ def verify(folder: Path, key_file: Path | None, node_passphrase_file: Path | Non
         words = (
             f"Remove damaged files from {folder / 'vault'}; the next backup copies them again, if the node has them."
         )
-    return answer_with_damage(f"Checked the backups in {folder}.", fields, bad, words)
+    return answer_with_damage(
+        f"Checked the backups in {folder}." + " No damage was found." * (not bad), fields, bad, words
+    )
 
 
 def _check_no_home(folder: Path, home: Home, config: Config) -> None:
@@ -290,6 +292,6 @@ def answer_with_damage(sentence: str, fields: dict[str, Any], bad: dict[str, str
     damage = table(["DAMAGED OR MISSING", "WHY"], bad.items(), "") if bad else None
     listed = [{"name": name, "why": why} for name, why in bad.items()]
     done = Answer({"ok": not bad, **fields, "damaged": listed}, shown, exit_code=Exit.UNVERIFIED if bad else Exit.OK)
-    verdict = f"Damaged or missing: {len(bad):,}." if bad else "No damage was found."
-    said = done.said(f"{sentence} {verdict}", body=shown, mark=Mark.BAD if bad else Mark.GOOD)
+    verdict = f" Damaged or missing: {len(bad):,}." if bad else ""
+    said = done.said(sentence + verdict, body=shown, mark=Mark.BAD if bad else Mark.GOOD)
     return said.followed_by("".join(f"\n\n{part}" for part in (damage, words) if part))
