@@ -16,6 +16,7 @@ from caretrace.protocol.invite import (
     Invitation,
     load_invite,
 )
+from caretrace.protocol.versions import RELEASED
 from cli.command import Answer, Verb, read_input
 from cli.commands.members.invite import invite_fields
 from cli.founding.admission import await_invite
@@ -35,6 +36,7 @@ from cli.passphrases import Passphrases
 from cli.questions import say
 from cli.running import run_node
 from cli.session import home_of
+from cli.settings_file import with_settings
 from cli.summary import Summary
 from node.config import Home, load_config
 
@@ -75,8 +77,14 @@ def _join_later(options: HomeOptions) -> Answer:
     found = load_invite(data)
     _store_invite(me.home, data, found)
     _say_card(me.home)
+    if found.genesis.body.version > RELEASED:
+        say("! This network follows a draft of the protocol. Use it only for tests.")
+        settings = with_settings(me.home.config_file.read_text("utf-8"), {("draft_protocol",): True})
+        with as_owner(me.home.path):
+            write_private(me.home.config_file, settings.encode(), replace=True)
     if not options.no_start:
         me.start()
+        me.await_answer()
     sentence = (
         f"{me.card.name} has the invite of {found.invite.inviter}. Its node connects once the members have voted."
     )

@@ -3,6 +3,7 @@
 import os
 import secrets
 import time
+from contextlib import suppress
 from dataclasses import dataclass, field, fields
 from functools import update_wrapper
 from pathlib import Path
@@ -28,6 +29,7 @@ from cli.home import (
     listening_at,
     load_card,
     require_member_name,
+    running_pid,
 )
 from cli.options import FILE, FOLDER, Function, with_options
 from cli.passphrases import Passphrases
@@ -108,6 +110,22 @@ class Newcomer:
             return
         unlock = ["--passphrase-file", str(self.passphrase_file)] if self.passphrase_file else []
         Background.of_node(self.home).restart(["start", "--home", str(self.home.path), *unlock])
+
+    def await_answer(self) -> None:
+        """Wait until the node that was just started answers, ready or not.
+
+        Raises:
+            CareTraceError: it does not.
+        """
+        deadline, session = time.monotonic() + _READY_S, session_with(self.home)
+        while time.monotonic() < deadline and (self.service or running_pid(self.home)):
+            with suppress(CareTraceError):
+                session.node.why_not_ready()
+                return
+            time.sleep(_LOOK_S)
+        log = f"journalctl -u {self.service.name}" if self.service else f"tail {Background.of_node(self.home).log}"
+        detail = f"the home of {self.card.name} is complete, but its node has not started"
+        raise CareTraceError("service.failed", detail, hint=log)
 
     def advice(self, *, has_started: bool) -> list[str]:
         """Return what the operator must still do or know."""

@@ -10,9 +10,15 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from caretrace.keys.certificate_check import check_certificate
 from caretrace.keys.server_certificate import ServerCertificate
+from caretrace.protocol.versions import FOUNDING
 from node.access_log.formats import KINDS, read_fields
 from node.config import Home, parse_config
+from node.logins.provider import ProviderError, fetch
 from node.runtime.login_checks import check_gateway
+from testnet.openid_provider import OpenIdProvider
+from tests.support.operated_nodes import operated
+from tests.support.terminal import on_screen
+from tests.support.tls_front import tls_front
 
 HOST = "fhir.north.example"
 KEY = ec.generate_private_key(ec.SECP256R1())
@@ -64,3 +70,18 @@ def test_the_titles_of_active_directory_are_recognised() -> None:
     columns, _ = read_fields(iter(lines), titles, ["id"])
 
     assert [*columns.values()] == ["SamAccountName", "GivenName", "Surname", "StreetAddress", "PostalCode"]
+
+
+def test_the_providers_issuing_authority_is_trusted_without_its_root(tmp_path: Path) -> None:
+    plain = serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    (tmp_path / "front.key").write_bytes(KEY.private_bytes(*plain))
+    (certificate := tmp_path / "front.pem").write_bytes(issued("localhost", "issuing"))
+    with OpenIdProvider() as provider, tls_front(certificate, int(provider.issuer.rpartition(":")[2])) as port:
+        assert b"keys" in fetch(f"https://localhost:{port}/jwks", issued("issuing", "root").decode())
+        with pytest.raises(ProviderError, match="not trusted"):
+            fetch(f"https://localhost:{port}/jwks", issued("other", "root").decode())
+
+
+def test_status_asks_for_the_vote_that_the_founders_have_missed(tmp_path: Path) -> None:
+    with operated(tmp_path, version=FOUNDING) as network:
+        assert f"members propose upgrade {FOUNDING + 1}" in on_screen(network, "status --node north")

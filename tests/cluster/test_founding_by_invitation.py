@@ -4,12 +4,16 @@ import json
 from collections.abc import Iterator
 from pathlib import Path
 
+import httpx
 import pytest
 
 from caretrace.protocol.versions import RELEASED
 from cli.home import end_holder
+from testnet.openid_provider import PAGES_CLIENT, OpenIdProvider
 from tests.support.members import free_port
+from tests.support.patience import PATIENCE_S, until
 from tests.support.people_at_commands import Dialogue
+from tests.support.running_network import running_network
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -20,7 +24,7 @@ WORDS = r"aloud: +([a-z ]+)\n"
 @pytest.fixture
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     yield (made := tmp_path_factory.mktemp("f"))
-    for pid_file in made.glob("*/run/node.pid"):
+    for pid_file in made.rglob("*.pid"):
         end_holder(pid_file)
 
 
@@ -56,3 +60,26 @@ def test_four_founders_reach_the_newest_version_and_a_fifth_hospital_gets_its_in
     Dialogue(folder, *propose, "--home", "east", environment=OF_ORGANISATION).end()
     assert (folder / "harbour.card.json").read_bytes() == (folder / "harbour/card.json").read_bytes()
     assert (folder / "harbour/genesis.json").read_bytes() == (folder / "north/genesis.json").read_bytes()
+
+
+def test_a_later_hospital_types_two_commands_without_systemd_and_validates_after_one_vote(folder: Path) -> None:
+    made = ("--nodes", "1", "--allow-fewer-than-four", "--protocol", "5")
+    pc, url = httpx.Client(trust_env=False, timeout=PATIENCE_S), f"http://127.0.0.1:{free_port()}"
+    with running_network(folder / "net", *made) as network, OpenIdProvider() as provider, pc:
+        at_north, keys = ("--home", network.place("north").home), network.folder / "cold"
+        harbour = hospital(folder, "harbour", "join", "--wait")
+        until(lambda: network.status("north")["height"])
+        north = Dialogue(keys, "members", "invite", harbour.hear(r"ct2-\w+"), *at_north)
+        confirm(harbour, north)
+        propose, setup = (each.end().partition("Next: caretrace ")[2].split() for each in (north, harbour))
+
+        Dialogue(keys, *propose, *at_north).end()
+        until(lambda: network.ask("members", "show", "harbour")["validates"])
+        typed = Dialogue(folder, *setup, "--url", url, "--issuer", provider.issuer, "--client-id", PAGES_CLIENT)
+        typed.answer("", "")
+        login = typed.hear(r"\n(http\S+)\n")
+        typed.answer(pc.get(f"{login}&login_hint=ito").headers["location"], "Arzt")
+
+        assert "✓ harbour runs" in typed.end()
+        assert pc.get(f"{url}/login").headers["location"].startswith(provider.issuer)
+        assert network.ask("members", "show", "harbour")["treats"]
