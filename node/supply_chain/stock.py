@@ -266,7 +266,7 @@ class StockStore:
         return any(self._keep(seed) for seed in self._seeds_for(series) if public_key_of(seed) == holder)
 
     def _seeds_for(self, series: bytes) -> list[bytes]:
-        subject = b"caretrace key of a series" + self._custodian.chain_id + series
+        subject = b"caretrace/series-key" + self._custodian.chain_id + series
         return [hmac.digest(secret, subject, "sha256") for secret in self._custodian.encryption_secrets]
 
     def _keep(self, seed: bytes) -> bytes:
