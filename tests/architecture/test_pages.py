@@ -18,7 +18,7 @@ LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ +(.+)$", re.MULTILINE)
 SECTION = re.compile(r"(docs/[\w/-]+\.md), ([A-Z][\w ]+)")
 CODE = re.compile(r"^( *)```.*?^\1```$", re.MULTILINE | re.DOTALL)
-SOURCE_PATH = re.compile(rf"(?<![\w/.-])(?:{'|'.join(PACKAGES)}|tests|scripts|configs)/[\w./-]*[\w/](?![\w./-]*[*…])")
+SOURCE_PATH = re.compile(rf"(?<![\w/.\"-])(?:{'|'.join(PACKAGES)}|tests|scripts|configs)/[\w./-]*[\w/](?![\w./-]*[*…])")
 
 
 def tables(page: str, titles: str) -> list[list[list[str]]]:
