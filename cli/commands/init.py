@@ -121,15 +121,13 @@ def init(
             set_retention(wanted, retain_years)
     fields = {"name": name, "home": str(place.path), "card": str(place.card_file), "organisation_key": str(cold)}
     warning = f"TAKE {cold} OFFLINE: it replaces every other key of {name}, and a node never needs it."
-    if not rejoin:
-        warning += f"\nKeep {card_beside(cold)} beside it: found sign compares the draft with it."
+    warning += "" if rejoin else f"\nKeep {card_beside(cold)} beside it: found sign compares the draft with it."
     if passphrases.is_given and wanted.passphrase and wanted.passphrase == wanted.organisation_passphrase:
         warning += f"\n\nNote: {_NOT_APART}"
     if retain_years is None:
         warning += f"\n\nNote: {RETENTION_UNSET}. Before the first record, {SET_RETENTION}."
-    return Answer(fields | {"retain_years": retain_years}, f"{facts(fields.items())}\n\n{warning}").headed(
-        f"{name} has a home and keys.", Mark.GOOD
-    )
+    made = Answer(fields | {"retain_years": retain_years}, f"{facts(fields.items())}\n\n{warning}")
+    return made.headed(f"{name} has a home and keys.", Mark.GOOD)
 
 
 def _ask_retention() -> int | None:

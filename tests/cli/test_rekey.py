@@ -250,11 +250,15 @@ def test_lost_keys_are_replaced_all_together(network: Operated, home: Home) -> N
     assert home.retired_key_files == []
 
 
+def peer(name: str, height: int) -> dict[str, object]:
+    return {"name": name, "connected": True, "height": height, "latency_ms": 1.0}
+
+
 def test_a_node_that_lags_catches_up_before_it_hands_in_what_will_shut_it_out(network: Operated, home: Home) -> None:
     answers_that_lag = [1, 2, 3]
 
     def behind(body: bytes) -> bytes:
-        peers = [{"name": "south", "height": 10**6}] if answers_that_lag and answers_that_lag.pop() else []
+        peers = [peer("south", 10**6)] if answers_that_lag and answers_that_lag.pop() else []
         return json.dumps(json.loads(body) | {"peers": peers}).encode()
 
     liar = network.folder / "lagging"
@@ -268,7 +272,7 @@ def test_a_node_that_lags_catches_up_before_it_hands_in_what_will_shut_it_out(ne
 
 def test_a_node_that_stays_behind_is_given_no_other_keys(network: Operated, home: Home, unhurried: None) -> None:
     def behind(body: bytes) -> bytes:
-        return json.dumps(json.loads(body) | {"peers": [{"name": "south", "height": 10**6}]}).encode()
+        return json.dumps(json.loads(body) | {"peers": [peer("south", 10**6)]}).encode()
 
     liar = network.folder / "lagging"
     with lying_node(liar, network.folder / "north" / "run" / "node.sock", where("/v1/status", behind)):
@@ -314,7 +318,7 @@ def test_one_member_that_claims_a_height_which_nobody_has_keeps_no_other_from_ne
     def one_lies(body: bytes) -> bytes:
         status = json.loads(body)
         heights = {"south": 10**6, "east": status["height"], "west": status["height"]}
-        peers = [{"name": name, "height": height} for name, height in heights.items()]
+        peers = [peer(name, height) for name, height in heights.items()]
         return json.dumps(status | {"peers": peers}).encode()
 
     proxy = network.folder / "proxy"
