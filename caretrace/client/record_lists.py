@@ -23,12 +23,15 @@ class RecordList(list[Record]):
     Attributes:
         incomplete: what the list lacks. It is empty if the list is complete.
         ehr_copies: when the hospitals that copy from an EHR last asked it.
+        withheld: some records may be hidden from the delegate or guardian who asks.
     """
 
-    def __init__(self, records: Iterable[Record], incomplete: list[RecordGap], ehr_copies: list[EhrCopy]) -> None:
+    def __init__(
+        self, records: Iterable[Record], incomplete: list[RecordGap], ehr_copies: list[EhrCopy], withheld: bool = False
+    ) -> None:
         """Keep the records, and what the node has said about them."""
         super().__init__(records)
-        self.incomplete, self.ehr_copies = incomplete, ehr_copies
+        self.incomplete, self.ehr_copies, self.withheld = incomplete, ehr_copies, withheld
 
 
 class Listing(NamedTuple):
@@ -49,11 +52,10 @@ def notes_on(gaps: Iterable[RecordGap]) -> list[str]:
     return [f"The list is incomplete: {each.words()}." for each in gaps]
 
 
-def fields_of(gaps: list[RecordGap], ehr_copies: list[EhrCopy]) -> Json:
+def fields_of(gaps: list[RecordGap], ehr_copies: list[EhrCopy], *, is_withheld: bool) -> Json:
     """Return the fields of a command's JSON that say what it lacks. Like the node, leave out empty ones."""
-    return {
-        name: msgspec.to_builtins(each) for name, each in (("incomplete", gaps), ("ehr_copies", ehr_copies)) if each
-    }
+    fields = {"incomplete": gaps, "ehr_copies": ehr_copies, "withheld": is_withheld}
+    return {name: msgspec.to_builtins(each) for name, each in fields.items() if each}
 
 
 def will_pass(gaps: Iterable[RecordGap]) -> bool:

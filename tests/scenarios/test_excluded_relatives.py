@@ -93,6 +93,15 @@ def test_a_relative_sees_that_something_is_hidden_and_what_is_left(family: Famil
     assert [each["record"] for each in listed["records"]] == [family.visible]
 
 
+@pytest.mark.parametrize("command", ["record list --patient vera", "audit patient vera --looks"])
+def test_text_and_json_say_that_something_is_hidden(family: Family, command: str) -> None:
+    shown = family.network.run(*command.split(), *family.at("otto"))
+
+    assert "may be hidden from you" in shown.stdout + shown.stderr
+    assert family.network.ask(*command.split(), *family.at("otto"))["withheld"]
+    assert "withheld" not in family.network.ask(*command.split(), *family.at("vera"))
+
+
 def test_a_relative_gets_no_proof_and_no_tags_to_compare(family: Family) -> None:
     for command in (
         "audit patient vera --prove",

@@ -319,7 +319,8 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     code = Exit.UNVERIFIED if is_forged else Exit.UNREACHABLE if is_later else Exit.OK
     shown = fields | {"trail_complete": "proved" if trail.is_complete else "not proved; verify_export.py says why"}
     trail_words = f"{counted(len(trail.lines), 'line')} of the trail", f"complete: {shown['trail_complete']}"
-    return Answer(fields | fields_of(gaps, []), facts(shown.items()), "\n".join(notes), exit_code=code).said(
+    fields |= fields_of(gaps, [], is_withheld=file.is_withheld)
+    return Answer(fields, facts(shown.items()), "\n".join(notes), exit_code=code).said(
         f"Wrote the patient's file to {out}.",
         f"records: {fields['records']}",
         f"missing: {len(missing)}" if missing else "",

@@ -80,7 +80,8 @@ def export_records(
     missing = [each for each in came if not each["file"]]
     rows = [[each["record"], each["file"] or "-", each.get("bytes"), each.get("why") or "read"] for each in came]
     text = table(["RECORD", "FILE", "BYTES", "WHAT CAME OF IT"], rows, "no records")
-    fields = {"out": str(out), "records": came, "missing": len(missing)} | fields_of(listed.gaps, listed.ehr_copies)
+    lacks = fields_of(listed.gaps, listed.ehr_copies, is_withheld=listed.is_withheld)
+    fields = {"out": str(out), "records": came, "missing": len(missing)} | lacks
     is_later = any(each["try_again"] for each in missing) or will_pass(listed.gaps)
     done = Answer(fields, text, notes, exit_code=Exit.UNREACHABLE if is_later else Exit.REFUSED if missing else Exit.OK)
     sentence = f"Wrote {len(came) - len(missing):,} of {counted(len(came), 'record')} to {out}."

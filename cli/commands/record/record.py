@@ -204,7 +204,8 @@ def list_records(session: Session, who: str, linked: bool) -> Answer:
     columns = ["RECORD", "CATEGORY", "YEAR", "CUSTODIAN", "REGISTERED", "STANDING"]
     gaps, copies = [gap for each in lists for gap in each.gaps], [copy for each in lists for copy in each.ehr_copies]
     notes = [note for each in lists for note in each.notes()] + [each.words() for each in copies]
-    fields = {"records": found} | record_lists.fields_of(gaps, copies)
+    is_withheld = any(each.is_withheld for each in lists)
+    fields = {"records": found} | record_lists.fields_of(gaps, copies, is_withheld=is_withheld)
 
     def summary() -> Summary:
         is_partial = any(each.notes() for each in lists)
