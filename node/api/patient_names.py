@@ -314,27 +314,15 @@ class PatientNameRoutes:
         async with self._stating:
             number = await in_thread(names.whole_number, one_line(stated.number))
             known = await in_thread(names.by_number, number)
-            if (
-                did
-                and known
-                and known.did
-                and known.did != did
-                and is_unclaimed(self._services.ledger.state, known.did)
-            ):
-                detail, hint = (
-                    "this number has a file without a key",
-                    "let the patient claim it: caretrace patient claim",
-                )
-                raise ProblemError(409, "patient.unclaimed", detail, field="number", hint=hint)
-            if did and known and known.did not in (None, did):
-                hint = "check the number; if the earlier link is wrong, use caretrace patient move-number"
-                detail = "this hospital knows another patient by this number"
-                raise ProblemError(409, "patient.another", detail, field="number", hint=hint)
+            self._require_free(known.did if known else None, did)
             did = did or (known.did if known else None)
             own = await in_thread(names.by_did, did) if did else None
             if found := tuple({each.number: None for each in (known, own) if each and each.person.name}):
                 await self._note_found(request, stated, found)
             typed = self._typed(stated, [each.person for each in (known, own) if each and each.person.name])
+            if not (known and known.did) and (lost := await self._services.registrar.recover(number, typed)):
+                self._require_free(lost, did)
+                did = lost
             traits = traits_of([typed.resource()])
             if did and not stated.same_person:
                 _require_same(await self._numbers.differences(did, [number], traits))
@@ -358,6 +346,17 @@ class PatientNameRoutes:
                 address=typed.address,
             )
         )
+
+    def _require_free(self, owner: bytes | None, did: bytes | None) -> None:
+        """Refuse to link a number to a DID if it has another owner."""
+        if not owner or did in (None, owner):
+            return
+        if is_unclaimed(self._services.ledger.state, owner):
+            detail, hint = "this number has a file without a key", "let the patient claim it: caretrace patient claim"
+            raise ProblemError(409, "patient.unclaimed", detail, field="number", hint=hint)
+        hint = "check the number; if the earlier link is wrong, use caretrace patient move-number"
+        detail = "this hospital knows another patient by this number"
+        raise ProblemError(409, "patient.another", detail, field="number", hint=hint)
 
     async def _note_found(self, request: Request, stated: TypedName, found: tuple[str, ...]) -> None:
         """Note a request like a search, because its answer has what the hospital knew of these numbers."""

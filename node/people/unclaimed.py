@@ -259,6 +259,17 @@ class Registrar:
             log.info("registered %s without a key", encode_did(did))
         return PatientFile(did, is_new=owner is None)
 
+    async def recover(self, number: str, person: Demographics) -> bytes | None:
+        """Give an unused number back to its file without a key, if a restoration has parted them. Return that file."""
+        if not self.is_on or number.startswith("|"):
+            return None
+        async with self._changing:
+            seed = await in_thread(self._derived_seed, [number], person)
+            if seed is None or PEOPLE.get(self._context.state, did := public_key_of(seed)) is None:
+                return None
+            await self._link(did, [number], person)
+        return did
+
     async def register_in_place_of(self, wrong: bytes) -> bytes:
         """Return a file without a key for the patient whose file somebody else has claimed. It has no number yet.
 

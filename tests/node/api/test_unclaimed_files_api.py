@@ -181,6 +181,22 @@ async def test_a_restored_home_finds_an_unclaimed_file_of_the_same_person_that_i
     assert (again == did, town.north.patient_numbers.owner(number)) == (is_same, again)
 
 
+@pytest.mark.parametrize("has_key", [False, True])
+async def test_the_desk_of_a_restored_home_finds_a_newer_file_instead_of_making_a_second(
+    town: Town, has_key: bool
+) -> None:
+    await town.register("urn:north|1")
+    shutil.copytree(town.folder / "north", town.folder / "backup")
+    did, card = await town.register(), CARD | {"number": NUMBER}
+    town.north = town.nodes["north"] = MemberNode("north", town.folder / "backup", town.chain)
+    town.north.registrar.is_on = True
+
+    if has_key:
+        assert await town.desk("/v1/patient-names", json=card | {"patient": encode_did(PIA.key)}) == "patient.unclaimed"
+
+    assert (await town.desk("/v1/patient-names", json=card))["patient"] == encode_did(did)
+
+
 async def test_each_reason_against_a_registration_is_named(town: Town, tmp_path: Path) -> None:
     old = Town(tmp_path / "old", version=3)
     try:
