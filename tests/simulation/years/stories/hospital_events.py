@@ -19,7 +19,7 @@ async def _file(s: Scene) -> str:
     return (await s.desk(f"patient register --without-key {s.number}"))["patient"]
 
 
-@event(when=lambda s: s.at == "north" and "north" not in s.person.treated_at, weight=2)
+@event(when=lambda s: s.at == "north" and "north" not in s.person.treated_at, weight=3)
 async def admit(s: Scene) -> None:
     """North admits {s.person}"""
     s.person.stay = f"PV1|1|I{'|' * 17}{s.world.new_number()}"
@@ -45,7 +45,7 @@ async def bring_to_emergency_ward(s: Scene) -> None:
     s.person.asked_by.add(Asker.RESCUER)
 
 
-@event(when=lambda s: "east" not in s.person.treated_at, weight=2)
+@event(when=lambda s: "east" not in s.person.treated_at, weight=3)
 async def declare_treatment(s: Scene) -> None:
     """East searches for {s.person} everywhere, and declares a treatment"""
     files, silent = await find_everywhere(s.town, s.person)
@@ -61,7 +61,7 @@ async def declare_treatment(s: Scene) -> None:
         s.person.undecided.add(Asker.PHYSICIAN)
 
 
-@event(weight=2)
+@event(weight=3)
 async def import_record(s: Scene) -> None:
     """The desk of {s.at} imports one {s.kind} of {s.person} that the EHR does not have"""
     did = await _file(s)
@@ -77,7 +77,7 @@ async def import_record(s: Scene) -> None:
         raise
 
 
-@event(when=lambda s: s.record and s.at == s.person.home)
+@event(when=lambda s: s.record and s.at == s.person.home, weight=3)
 async def copy_record(s: Scene) -> None:
     """{s.person} lets east keep a copy of {s.record}, and east takes it"""
     await s.choose(f"consent grant --patient {s.key.did} --to east --action share --purpose TREAT")
@@ -85,7 +85,7 @@ async def copy_record(s: Scene) -> None:
     await s.town.do(f"record hold {s.record.record}", "east")
 
 
-@event(when=lambda s: s.person.is_child and not s.key and s.at not in s.person.objections, weight=8)
+@event(when=lambda s: s.person.is_child and not s.key and s.at not in s.person.objections, weight=10)
 async def appoint_guardian(s: Scene) -> None:
     """The desk of {s.at} appoints {s.person}'s mother as guardian"""
     did, mother = await _file(s), await relative_named(s, f"mia-{s.at}", s.at)
@@ -95,7 +95,7 @@ async def appoint_guardian(s: Scene) -> None:
     s.person.take_key(s.at, Key(did, mother, s.at))
 
 
-@event(when=lambda s: s.person.is_child and s.person.home == s.at and not s.person.has_relative)
+@event(when=lambda s: s.person.is_child and s.person.home == s.at and not s.person.has_relative, weight=16)
 async def appoint_second_guardian(s: Scene) -> None:
     """The desk of {s.at} appoints {s.person}'s father as guardian too"""
     father = await relative_named(s, "paul")
@@ -104,7 +104,7 @@ async def appoint_second_guardian(s: Scene) -> None:
     s.person.asked_by.add(Asker.RELATIVE)
 
 
-@event(when=lambda s: s.person.is_child and s.person.home == s.at and s.person.has_relative)
+@event(when=lambda s: s.person.is_child and s.person.home == s.at and s.person.has_relative, weight=16)
 async def end_guardianship(s: Scene) -> None:
     """The desk of {s.at} ends the guardianship of {s.person}'s father"""
     await s.desk(f"patient end-guardianship --patient {s.key.did} --guardian paul")
@@ -131,11 +131,11 @@ async def correct_number(s: Scene) -> None:
     await s.ehr.send("A47", s.ehr.pid(s.person), f"MRG|{old}")
 
 
-@event(when=lambda s: not s.key and not s.person.is_child and not s.person.impostor, weight=2)
+@event(when=lambda s: not s.key and not s.person.is_child and not s.person.impostor, weight=4)
 async def correct_wrong_claim(s: Scene) -> None:
     """An impostor claims {s.person}'s file at {s.at} and reads it. The desk moves the number to her new key"""
     person, did, impostor = s.person, await _file(s), await s.town.new_key("impostor")
-    await s.desk(f"source pull {s.number}")
+    await s.town.run(f"source pull {s.number}", s.at)
     await s.desk(f"patient claim {s.number} --as {impostor} {CHECKED}")
     person.impostor = Key(did, impostor, s.at)
     await export_claimed_file(s.town, s.world, stolen := Answer("", Asker.IMPOSTOR, person))

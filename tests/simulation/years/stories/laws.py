@@ -42,13 +42,12 @@ class Gap(NamedTuple):
     kinds: Collection[str] = ()
 
 
+MISFILED = "a record in another file"
+
+
 class Look(NamedTuple):
     asker: Asker
     record: str
-
-    @staticmethod
-    def misfiled(number: int) -> "Look":
-        return Look(Asker.IMPOSTOR, f"read {number} in another file")
 
 
 @dataclass
@@ -66,11 +65,16 @@ class Answer:
     """When each hospital says that it last asked its EHR for a kind."""
     looks: set[Look] | None = None
     """A patient's list of who has looked."""
+    is_withheld: bool = False
+    """It says that records may be hidden from a guardian. That explains only the lack of labelled facts."""
     unproved: str = ""
     """Why that list, or the export that has it, does not verify."""
 
     def has_gap_for(self, fact: Fact) -> bool:
         return any(each.hospital in ("", fact.hospital) and fact.kind in (each.kinds or KINDS) for each in self.gaps)
+
+    def withholds(self, fact: Fact) -> bool:
+        return self.is_withheld and self.about.is_child and any(each.labels for each in fact.versions)
 
     def may_show(self, fact: Fact) -> list[Version | None]:
         """Return the versions that fit what the answer says about its gaps and its age. None is no version yet."""
@@ -115,26 +119,22 @@ class Judge:
             if fact.now.owner is answer.about and answer.asker is not Asker.PATIENT:
                 self._looks[answer.about, Look(answer.asker, served.record)] = fact
 
-    def drop_looks(self, person: Person, hospital: str) -> list[Fact]:
-        """Stop expecting the reads of a person's file in their list. Return the fact of each."""
+    def drop_looks(self, person: Person, hospital: str) -> dict[Asker, Fact]:
+        """Stop expecting the reads of a person's file in their list. Return each reader with one fact."""
         reads = [each for each, fact in self._looks.items() if each[0] is person and fact.hospital == hospital]
-        return [self._looks.pop(each) for each in reads]
+        return {each[1].asker: self._looks.pop(each) for each in reads}
 
     def note_misfiled(self, person: Person, hospital: str, now_s: float) -> None:
-        """Expect a line for each read of a file that an impostor has. It names neither reader nor record."""
-        facts = self.drop_looks(person, hospital)
-        self._looks |= {(person, Look.misfiled(number)): fact for number, fact in enumerate(facts)}
+        """Expect a line for each reader of a file that an impostor has. It names no record."""
+        readers = self.drop_looks(person, hospital)
+        self._looks |= {(person, Look(asker, MISFILED)): fact for asker, fact in readers.items()}
         self._misfiled_s[person, hospital] = now_s
 
     def lose_log(self, hospital: str, backed_up_s: float) -> None:
-        """Two exceptions to law 3 after a restoration.
-
-        The lines about another file are only in the hospital's own log. A label whose key is lost may be ``NOPAT``.
-        """
+        """An exception to law 3: the lines about another file are only in the hospital's own log."""
         for key, fact in [*self._looks.items()]:
             is_newer = self._misfiled_s.get((key[0], hospital), 0) > backed_up_s
-            is_hidden = key[0].is_child and any(each.labels for each in fact.versions)
-            if fact.hospital == hospital and (is_hidden or (key[1].asker is Asker.IMPOSTOR and is_newer)):
+            if fact.hospital == hospital and key[1].record == MISFILED and is_newer:
                 del self._looks[key]
 
     def _check_served(self, answer: Answer, served: Served) -> None:
@@ -157,7 +157,7 @@ class Judge:
         if person.why_closed(answer.asker, fact, fact.now):
             self.decisions[2] += 1
         elif person.is_open(answer.asker, fact):
-            is_explained = any(
+            is_explained = answer.withholds(fact) or any(
                 each is None or each.is_deleted or each.owner is not person or each.marker in current
                 for each in answer.may_show(fact)
             )
@@ -168,7 +168,7 @@ class Judge:
         person = answer.about
         self.require(not answer.unproved, 3, "the proof", f"{person}'s export does not verify: {answer.unproved}")
         for (whose, look), fact in self._looks.items():
-            is_hidden = person.is_child and not person.is_open(Asker.PATIENT, fact)
+            is_hidden = answer.withholds(fact) or (person.is_child and not person.is_open(Asker.PATIENT, fact))
             if whose is person and person.sees_looks_at(fact.hospital) and not (is_hidden or Gap() in answer.gaps):
                 lacks = f"{person}'s list does not show that {look.asker.value} got {fact} of {fact.hospital}"
                 self.require(look in answer.looks, 3, "the list", lacks)

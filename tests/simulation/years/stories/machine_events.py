@@ -6,7 +6,7 @@ from node.contracts.protocol import version_in_force
 from node.source.followers import CHECK_S
 from tests.simulation.years.stories.ehr import NUMBER_SYSTEMS
 from tests.simulation.years.stories.model import Person
-from tests.simulation.years.stories.patient_events import name_options
+from tests.simulation.years.stories.patient_events import name_options, named_file
 from tests.simulation.years.stories.scene import RARE_MOMENT, Scene, event
 from tests.simulation.years.stories.ways_out import file_at
 
@@ -46,7 +46,7 @@ async def outage(s: Scene) -> None:
     await s.town.network.settle()
 
 
-@event(when=lambda s: version_in_force(s.town.network.state) < NEWEST, weight=4)
+@event(when=lambda s: version_in_force(s.town.network.state) < NEWEST, weight=2)
 async def upgrade(s: Scene) -> None:
     """The members vote for the newest protocol version, and five hours pass"""
     network, west = s.town.network, s.town.sites["west"]
@@ -135,7 +135,7 @@ async def _enter_numbers_again(s: Scene, files: dict[Person, str]) -> None:
         if (key := person.keys.get(s.at)) and found != key.did:
             s.remarks.append(f"the desk enters {person}'s number again")
             number = f"'{NUMBER_SYSTEMS[s.at]}|{person.numbers[s.at]}'"
-            if found:
+            if (found or await named_file(s, person)) not in ("", key.did):
                 await s.town.run(f"patient move-number {number} --to {key.did} --reason restored --all", s.at)
             await s.town.run(f"patient name {name_options(person, s.at)} --patient {key.did}", s.at)
     for message in (messages := s.ehr.messages[s.ehr.backed_up :]):

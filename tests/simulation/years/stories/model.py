@@ -196,7 +196,7 @@ def _casts() -> list[list[Person]]:
     namesake = Person("Anna", "Reuter", "1981-11-30", {"north": "103", "south": "903"}, "annie")
     tessa = Person("Tessa", "Rowan", "2019-03-01", {"north": "104"}, "tessa", is_child=True)
     twin = Person("Tina", "Rowan", "2019-03-01", {"north": "105", "south": "905"}, "tina", is_child=True)
-    return [[vera, anna], [anna, namesake], [vera, tessa], [vera, namesake], [tessa, twin]]
+    return [[vera, namesake], [namesake, anna], [anna, namesake, twin], [vera, tessa], [twin, tessa, vera]]
 
 
 BIRTH_YEARS = {each.born[:4] for cast in _casts() for each in cast}

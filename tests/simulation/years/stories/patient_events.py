@@ -18,6 +18,12 @@ def name_options(person: Person, hospital: str) -> str:
     return f"{person.numbers[hospital]} --given {person.given} --family {person.family} --born {person.born}"
 
 
+async def named_file(s: Scene, person: Person) -> str:
+    """Enter a person's number and name at the desk. Return the DID that the node knows for them; empty if none."""
+    _, said = await s.town.run(f"patient name {name_options(person, s.at)}", s.at)
+    return said.get("patient") or ""
+
+
 def _open_again(s: Scene, hospitals: Collection[str]) -> None:
     """Note a yes after an objection, which may be meant to end that or not."""
     s.person.undecided |= s.person.objections.intersection(hospitals)
@@ -26,6 +32,7 @@ def _open_again(s: Scene, hospitals: Collection[str]) -> None:
 
 async def _register_or_claim(s: Scene) -> Key:
     name, did = await s.town.new_key(s.person.nickname), await file_at(s.town, s.person, s.at)
+    did = did or await named_file(s, s.person)
     if did and did not in s.town.dids.values():
         s.remarks.append("by a claim")
         await s.desk(f"patient claim {s.number} --as {name} {CHECKED}")
@@ -43,7 +50,7 @@ async def get_key(s: Scene) -> None:
     s.person.take_key(s.at, await _register_or_claim(s))
 
 
-@event(when=lambda s: is_adult_with_key(s) and s.at not in s.person.keys, weight=2)
+@event(when=lambda s: is_adult_with_key(s) and s.at not in s.person.keys, weight=3)
 async def link_second_file(s: Scene) -> None:
     """{s.person} gets a second key at {s.at}, and links both"""
     first, second = s.key, await _register_or_claim(s)
@@ -64,7 +71,7 @@ async def grant(s: Scene) -> None:
     _open_again(s, s.person.keys)
 
 
-@event(when=lambda s: s.person.consent)
+@event(when=lambda s: s.person.consent, weight=3)
 async def revoke(s: Scene) -> None:
     """{s.person} revokes the consent"""
     await s.choose(f"consent revoke {s.person.consent}")
@@ -83,19 +90,19 @@ async def keep_private(s: Scene) -> None:
     await _exclude(s, "--sensitivity HIV", label="HIV")
 
 
-@event(when=lambda s: s.record and s.at == s.person.home, weight=2)
+@event(when=lambda s: s.record and s.at == s.person.home, weight=3)
 async def exclude_record(s: Scene) -> None:
     """{s.person} excludes {s.record}"""
     await _exclude(s, f"--record {s.record.record}", record=s.record)
 
 
-@event(when=lambda s: s.key)
+@event(when=lambda s: s.key, weight=2)
 async def exclude_hospital(s: Scene) -> None:
     """{s.person} excludes everybody at east"""
     await _exclude(s, "--to east", askers=(Asker.PHYSICIAN, Asker.RESCUER))
 
 
-@event(when=lambda s: s.person.exclusions)
+@event(when=lambda s: s.person.exclusions, weight=2)
 async def end_exclusion(s: Scene) -> None:
     """{s.person} ends an exclusion"""
     exclusion = s.chance.choice(s.person.exclusions)
@@ -113,7 +120,7 @@ async def relative_named(s: Scene, name: str, hospital: str = "west") -> str:
     return name
 
 
-@event(when=lambda s: is_adult_with_key(s) and not s.person.has_relative)
+@event(when=lambda s: is_adult_with_key(s) and not s.person.has_relative, weight=3)
 async def delegate(s: Scene) -> None:
     """{s.person} lets a relative read"""
     await s.choose(f"patient delegate --to {await relative_named(s, 'paul')} --scope read --until 365d")
@@ -122,21 +129,21 @@ async def delegate(s: Scene) -> None:
     _open_again(s, s.person.keys)
 
 
-@event(when=lambda s: s.person.has_relative and not s.person.is_child)
+@event(when=lambda s: s.person.has_relative and not s.person.is_child, weight=6)
 async def end_delegation(s: Scene) -> None:
     """{s.person} ends the relative's right to read"""
     await s.choose(f"patient end-delegation --patient {s.key.did} --to paul")
     s.person.has_relative = False
 
 
-@event(when=lambda s: not s.key and s.at not in s.person.objections, weight=3)
+@event(when=lambda s: s.at not in (*s.person.keys, *s.person.objections), weight=2)
 async def object_to_file(s: Scene) -> None:
     """{s.person} objects at {s.at} to a file without a key"""
     await s.desk(f"patient object {s.number}")
     s.person.objections.add(s.at)
 
 
-@event(when=lambda s: not s.key and s.at in s.person.objections)
+@event(when=lambda s: s.at in s.person.objections - {*s.person.keys}, weight=3)
 async def withdraw_objection(s: Scene) -> None:
     """{s.person} withdraws the objection at {s.at}"""
     await s.desk(f"patient object {s.number} --withdraw")
@@ -145,7 +152,7 @@ async def withdraw_objection(s: Scene) -> None:
     s.person.undecided |= {Asker.WARD} if "north" in s.person.treated_at else set()
 
 
-@event(when=lambda s: s.record, weight=2)
+@event(when=lambda s: s.record, weight=3)
 async def erase(s: Scene) -> None:
     """{s.person} has {s.record} erased"""
     key = s.person.keys[s.at]
@@ -161,7 +168,7 @@ async def close_file(s: Scene) -> None:
     # Hospitals copy nothing more, not even for the patient.
     s.person.undecided |= {*s.person.numbers}
     for fact in s.world.facts_of(s.person):
-        if fact.record and fact.hospital == s.person.home:
+        if (fact.record or fact.is_imported) and fact.hospital == s.person.home:
             fact.is_erased, fact.is_lost = True, False
 
 
@@ -173,7 +180,7 @@ async def forget(s: Scene) -> None:
     s.person.forgotten_at.add(s.at)
 
 
-@event(when=lambda s: is_adult_with_key(s) and not s.person.is_in_study, weight=2)
+@event(when=lambda s: is_adult_with_key(s) and not s.person.is_in_study, weight=3)
 async def join_study(s: Scene) -> None:
     """{s.person} permits research"""
     await s.choose("consent research set --permission GRU")
@@ -182,14 +189,14 @@ async def join_study(s: Scene) -> None:
     _open_again(s, s.person.keys)
 
 
-@event(when=lambda s: s.person.is_in_study)
+@event(when=lambda s: s.person.is_in_study, weight=4)
 async def leave_study(s: Scene) -> None:
     """{s.person} leaves the study"""
     await s.choose("consent research end")
     s.person.is_in_study = False
 
 
-@event(when=lambda s: is_adult_with_key(s) and s.key.node != "west")
+@event(when=lambda s: is_adult_with_key(s) and s.key.node != "west", weight=2)
 async def change_hospital(s: Scene) -> None:
     """{s.person} makes west their hospital"""
     await s.town.do(f"patient choose-hospital --as {s.key.signer}", "west")

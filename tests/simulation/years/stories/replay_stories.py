@@ -2,12 +2,16 @@
 
 import argparse
 import math
+import os
 import sys
 import time
+from functools import partial
+from itertools import takewhile
+from multiprocessing import get_context
 
 from tests.simulation.years.stories.coverage import Coverage
 from tests.simulation.years.stories.planted import BUGS, planted
-from tests.simulation.years.stories.telling import EVENTS, LENGTH, Step, live, shrink
+from tests.simulation.years.stories.telling import EVENTS, LENGTH, Report, Step, live, shrink
 
 
 def _step(text: str) -> Step:
@@ -20,13 +24,15 @@ def _options() -> argparse.Namespace:
     parser.add_argument("seed", type=int, help="the story, or the first of them")
     parser.add_argument("--count", type=int, default=1, metavar="N", help="live through N stories from there on")
     parser.add_argument("--seconds", type=float, default=math.inf, metavar="N", help="begin no story after N seconds")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count(), metavar="N", help="processes [one for each core]")
     parser.add_argument("--length", type=int, default=LENGTH, metavar="N", help=f"events in a story [{LENGTH}]")
     parser.add_argument("--without", nargs="+", default=(), choices=EVENTS, metavar="EVENT", help="leave events out")
     parser.add_argument(
         "--steps", nargs="+", type=_step, metavar="STEP", help="take these steps, as a story lists them"
     )
     parser.add_argument("--bug", nargs="+", default=(), choices=BUGS, metavar="NAME", help=f"plant: {', '.join(BUGS)}")
-    parser.add_argument("--no-shrink", action="store_true", help="tell a failed story whole, with all its breaches")
+    parser.add_argument("--no-shrink", action="store_true", help="tell a failed story up to its breach")
+    parser.add_argument("--real", action="store_true", help="take no shortcuts; two runs may then differ")
     parser.add_argument("--trace", action="store_true", help="print all commands, answers and logs")
     return parser.parse_args()
 
@@ -35,34 +41,37 @@ def _say(text: object) -> None:
     print(text, flush=True)  # noqa: T201
 
 
-def _search(options: argparse.Namespace) -> int:
-    """Return 0 if all laws have held, and each of them had something to decide in a search; else 1."""
-    began_s, failed = time.monotonic(), []
-    coverage = Coverage([each for each in EVENTS if each not in options.without])
-    for seed in range(options.seed, options.seed + options.count):
-        report = live(seed, options.steps, length=options.length, without=options.without)
-        coverage.add(report)
-        if report.breaches:
-            failed.append(seed)
-            if not (options.no_shrink or options.steps):
-                _say(f"story {seed} has a breach of {next(iter(report.breaches))}. Shrinking it")
-                report = shrink(report, next(iter(report.breaches)))
-        if options.trace:
-            _say("\n".join(report.trace))
-        if report.breaches or options.count == 1:
-            _say(f"story {seed}:\n{report}\n")
-        if time.monotonic() - began_s > options.seconds:
-            break
-    if options.count > 1:
-        _say(f"{coverage}\n{len(failed)} stories broke a law: {failed}")
-    _say(f"{time.process_time():.0f} s of processor time")
-    return 1 if failed or (options.count > 1 and coverage.idle_laws) else 0
+def _tell(options: argparse.Namespace, deadline_s: float, seed: int) -> Report | None:
+    """Live through a story if there is time left. Print it if it fails, or is the only one."""
+    if time.monotonic() > deadline_s:
+        return None
+    replay = partial(live, length=options.length, without=options.without, is_real=options.real)
+    with planted(options.bug):
+        report = told = replay(seed, options.steps)
+        if report.breaches and not (options.no_shrink or options.steps):
+            _say(f"story {seed} has a breach of {next(iter(report.breaches))}. Shrinking it")
+            told = shrink(report, next(iter(report.breaches)), replay)
+    if options.trace:
+        _say("\n".join(told.trace))
+    if report.breaches or options.count == 1:
+        _say(f"story {seed}:\n{told}\n")
+    report.trace = []
+    return report
 
 
 def main() -> int:
-    options = _options()
-    with planted(options.bug):
-        return _search(options)
+    """Return 0 if all laws have held, and each of them had something to decide in a search; else 1."""
+    options, failed = _options(), []
+    deadline_s = time.monotonic() + options.seconds
+    seeds = takewhile(lambda _: time.monotonic() < deadline_s, range(options.seed, options.seed + options.count))
+    coverage = Coverage([each for each in EVENTS if each not in options.without])
+    with get_context("fork").Pool(min(options.jobs, options.count)) as pool:
+        for report in filter(None, pool.imap(partial(_tell, options, deadline_s), seeds)):
+            coverage.add(report)
+            failed += [report.seed] * bool(report.breaches)
+    if options.count > 1:
+        _say(f"{coverage}\n{len(failed)} stories broke a law: {failed}")
+    return 1 if failed or (options.count > 1 and coverage.idle_laws) else 0
 
 
 if __name__ == "__main__":

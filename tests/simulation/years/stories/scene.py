@@ -1,5 +1,6 @@
 """What an event works with: the hospitals, the model, and the person and the hospital that its step has chosen."""
 
+import math
 import time
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
@@ -10,7 +11,7 @@ from typing import NamedTuple
 from caretrace.client.http import Json
 from tests.simulation.years.stories.ehr import Ehr
 from tests.simulation.years.stories.laws import Answer, Judge
-from tests.simulation.years.stories.model import KINDS, Fact, Key, Person, World
+from tests.simulation.years.stories.model import KINDS, Asker, Fact, Key, Person, World
 from tests.simulation.years.stories.town import Town
 from tests.simulation.years.stories.ways_out import WAYS_OUT
 
@@ -108,7 +109,9 @@ class Scene:
         await self.town.let_pass(minutes=1, working_s=1)
         curiosity = max(self.curiosity, least_curiosity)
         for person in self.concerned:
-            for way in self.chance.sample(WAYS_OUT, len(WAYS_OUT)):
+            ways = self.chance.sample(WAYS_OUT, len(WAYS_OUT))
+            # At the end, the patient asks last: nobody else would check that the last looks are listed.
+            for way in sorted(ways, key=lambda each: curiosity == math.inf and each.asker is Asker.PATIENT):
                 if way.asker in person.asked_by and self.chance.random() < way.share * curiosity:
                     answer = Answer(way.name, way.asker, person)
                     await way.ask(self.town, self.world, answer)

@@ -11,13 +11,16 @@ from types import SimpleNamespace
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+from fastapi import routing
 
 from caretrace.client import http
 from caretrace.keys import encryption
 from caretrace.keys.did import encode_did
 from node.api import signatures
 from node.people.patient_names import PatientNames
+from node.records import held_records
 from node.vault import store
+from storage.ledger import Ledger
 from tests.simulation.years.stories.model import BIRTH_YEARS
 
 
@@ -25,6 +28,8 @@ from tests.simulation.years.stories.model import BIRTH_YEARS
 def shortcuts() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(encryption, "_HPKE", _SeededSeals())
+        patch.setattr(routing, "_extract_endpoint_context", lambda _: {})  # It reads source files for error messages.
+        patch.setattr(held_records, "_subjects_after", _subjects_after)
         _believe_requests(patch)
         _remember_rows(patch)
         _skip_years_without_births(patch)
@@ -43,6 +48,12 @@ class _SeededSeals:
 
     def _cipher(self, salt: bytes, key: X25519PublicKey) -> ChaCha20Poly1305:
         return ChaCha20Poly1305(sha256(salt + key.public_bytes_raw()).digest())
+
+
+def _subjects_after(ledger: Ledger, last: bytes | None) -> Iterator[bytes]:
+    """Read a small ledger's ids in 32 groups instead of 1,024."""
+    for digit in held_records._DIGITS:
+        yield from (each for each in ledger.subjects_matching(digit, 1 << 20) if each > (last or b""))
 
 
 def _believe_requests(patch: pytest.MonkeyPatch) -> None:

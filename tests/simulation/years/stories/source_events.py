@@ -20,7 +20,7 @@ async def _publish(s: Scene, fact: Fact, *people: Person) -> None:
             await s.ehr.send("A08", s.ehr.pid(person))
 
 
-@event(weight=3)
+@event(weight=2)
 async def add_entry(s: Scene) -> None:
     """The EHR of {s.at} gets a new {s.kind} of {s.person}"""
     labels = ("HIV",) * (s.kind != "AllergyIntolerance" and s.maybe("about HIV"))
@@ -74,7 +74,8 @@ async def merge_duplicate(s: Scene) -> None:
         duplicate | {"active": False} | _link("replaced-by", survivor["id"]),
     )
     s.ehr.write_fact(fact, duplicate["id"] * s.maybe("the entry stays in the second chart"))
-    await s.ehr.send("A40", s.ehr.pid(s.person), f"MRG|{number}")
+    if s.maybe("with an HL7 message"):
+        await s.ehr.send("A40", s.ehr.pid(s.person), f"MRG|{number}")
 
 
 @event(when=lambda s: s.other)
@@ -82,10 +83,14 @@ async def merge_and_undo(s: Scene) -> None:
     """The EHR of {s.at} merges {s.person} into {s.other} by mistake, and takes that back"""
     before = s.ehr.server.resources[f"Patient/{s.person.nickname}"]
     s.ehr.server.put(before | {"active": False} | _link("replaced-by", s.other.nickname))
-    await s.ehr.send("A40", s.ehr.pid(s.other), f"MRG|{s.number}")
+    is_silent = s.chance.random() > 0.75
+    s.remarks += ["without HL7 messages"] * is_silent
+    if not is_silent:
+        await s.ehr.send("A40", s.ehr.pid(s.other), f"MRG|{s.number}")
     await s.town.let_pass(minutes=1, working_s=1)
     s.ehr.server.put(before)
-    await s.ehr.send("A37", s.ehr.pid(s.person), s.ehr.pid(s.other))
+    if not is_silent:
+        await s.ehr.send("A37", s.ehr.pid(s.person), s.ehr.pid(s.other))
     s.concerns_the_hospital()
 
 
@@ -111,7 +116,7 @@ async def repair_ehr(s: Scene) -> None:
     s.concerns_the_hospital()
 
 
-@event(when=lambda s: s.ehr.messages)
+@event(when=lambda s: s.ehr.messages, weight=2)
 async def repeat_message(s: Scene) -> None:
     """The integration engine of {s.at} sends a message again"""
     message = s.chance.choice(s.ehr.messages)

@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass, field
+from hashlib import sha256
 from importlib import import_module
 from random import Random
 from typing import NamedTuple
@@ -30,8 +31,10 @@ for _who in ("source", "patient", "hospital", "machine"):
     import_module(f"tests.simulation.years.stories.{_who}_events")
 
 LENGTH = 30
-UPGRADING_EVERY = 4
+UPGRADING_EVERY = 2
 """Each story whose seed is a multiple of this begins with the protocol version before the newest."""
+KEYLESS_STEPS = (0, 0, 8, 16)
+FIRST_KEYS = ("get_key", "appoint_guardian", "correct_wrong_claim")
 CURIOSITIES = (1, 0.3, 0.3, 0.1, 0.1, 0.1, 0.1, 0.05)
 """In some stories, everybody asks after each event. In the others, people ask less often, and all of them at the end.
 
@@ -63,6 +66,9 @@ class Report:
     breaches: dict[Breach, int] = field(default_factory=dict)
     decisions: Counter[int] = field(default_factory=Counter)
     trace: list[str] = field(default_factory=list)
+    fingerprint: str = ""
+    """A digest of the last block, if the story came to its end."""
+    processor_s: float = 0
 
     def __str__(self) -> str:
         lines = []
@@ -70,6 +76,7 @@ class Report:
             lines.append(f"{number:3}. {sentence}")
             one_of_each = {each[:2]: each for each, after in self.breaches.items() if after == number}
             lines += [f"     BREACH of {each}" for each in one_of_each.values()]
+        lines += [f"The ledger ends with {self.fingerprint}."] * bool(self.fingerprint)
         return "\n".join([*lines, f"scripts/replay_seed --story {self.seed} --steps {' '.join(map(str, self.steps))}"])
 
 
@@ -81,16 +88,19 @@ def live(
     without: Collection[str] = (),
     is_real: bool = False,
 ) -> Report:
-    """Live through the story of a seed, ``without`` some events; or through given ``steps`` with that seed's people."""
+    """Live through the story of a seed, ``without`` some events; or through given ``steps`` with that seed's people.
+
+    The story ends with its first breach. With ``is_real``, it takes no shortcuts.
+    """
     calendar = Calendar(seed, traced=True)
-    story = _Story(seed, calendar)
+    story, began_s = _Story(seed, calendar), time.process_time()
 
     async def main() -> None:
         with ExitStack() as stack, nullcontext() if is_real else shortcuts():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(calendar.run)
                 town = Town(folder, calendar, nursery, stack, NEWEST - (seed % UPGRADING_EVERY == 0))
-                await story.tell(town, story.drawn(length, without) if steps is None else iter(steps))
+                await story.tell(town, story.drawn(town, length, without) if steps is None else iter(steps))
                 nursery.cancel_scope.cancel()
 
     with memory_folder() as folder, remembered_signatures(), node_logs(calendar, traced=True):
@@ -102,6 +112,7 @@ def live(
             story.fail(error)
         finally:
             gc.set_threshold(*thresholds)
+    story.report.processor_s = time.process_time() - began_s
     return story.report
 
 
@@ -115,13 +126,33 @@ class _Story:
         self.report.decisions = self._judge.decisions
         self._lines_read = 0
 
-    def drawn(self, length: int, without: Collection[str]) -> Iterator[Step]:
-        """Yield steps until the story has its length. The first person has most of them, so that events meet."""
-        names, chance, people = [each for each in EVENTS if each not in without], self._chance, self._world.people
-        while len(self.report.steps) < length:
-            (name,) = chance.choices(names, [EVENTS[each].weight for each in names])
-            person = chance.choice([people[0], *people])
-            yield Step(name, person.nickname, chance.choice(["north", *person.numbers]), chance.randrange(1000))
+    def drawn(self, town: Town, length: int, without: Collection[str]) -> Iterator[Step]:
+        """Yield steps until the story has its length. The first person has most of them, so that events meet.
+
+        Events that the story has not had are preferred. Some stories begin with a time in which nobody gets a key.
+        """
+        chance, steps = self._chance, self.report.steps
+        keyless = chance.choice(KEYLESS_STEPS)
+        while len(steps) < length:
+            left_out, times = {*without, *FIRST_KEYS * (len(steps) < keyless)}, Counter(each.event for each in steps)
+            offers = {name: self._offers(town, name) for name in EVENTS if name not in left_out}
+            weights = {
+                step: EVENTS[name].weight * share / (1 + 3 * times[name])
+                for name, each in offers.items()
+                for step, share in each.items()
+            }
+            yield from chance.choices([*weights], [*weights.values()])
+
+    def _offers(self, town: Town, name: str) -> dict[Step, float]:
+        """Return the steps by which an event can happen now, with the share of each."""
+        seed, people = self._chance.randrange(1000), self._world.people
+        shares = {
+            step: (4 if person is people[0] else 1) * (2 if at == "north" else 1)
+            for person in people
+            for at in person.numbers
+            if EVENTS[name].is_possible(self._scene(town, step := Step(name, person.nickname, at, seed)))
+        }
+        return {step: share / max(sum(shares.values()), 6) for step, share in shares.items()}
 
     async def tell(self, town: Town, steps: Iterator[Step]) -> None:
         await self._begin(town)
@@ -129,9 +160,12 @@ class _Story:
             scene = self._scene(town, step)
             if EVENTS[step.event].is_possible(scene):
                 await self._take(step, scene)
+            if self.report.breaches:
+                return
         end = Scene(town, self._world, self._judge, self._world.people[0], "north", Random(0))
         end.concerned = self._world.people
         await end.everybody_asks(math.inf)
+        self.report.fingerprint = sha256(repr(town.sites["west"].node.chain.head.header).encode()).hexdigest()[:16]
         self._note_breaches()
 
     async def _begin(self, town: Town) -> None:

@@ -2,40 +2,66 @@
 
 Real: four complete nodes with PBFT and the newest protocol version, their homes, stores and backups; the commands, the
 library, the gateway, and the verifier of exports. Not real: the wires, the sockets of HTTP and MLLP, the time, and the
-EHRs, which are ``MockEhr``. The test signs the members' votes and their new keys.
+EHRs, which are ``MockEhr``, and what ``shortcuts`` lists. The test signs the members' votes and their new keys.
 """
 
+import os
+import subprocess
+import sys
 from random import Random
 
 import pytest
 
-from tests.simulation.years.stories.coverage import Coverage
 from tests.simulation.years.stories.laws import Answer, Breach, Gap, Judge, Look, Served
 from tests.simulation.years.stories.model import Asker, Exclusion, Key, World
 from tests.simulation.years.stories.planted import planted
-from tests.simulation.years.stories.telling import EVENTS, Report, Step, live, shrink
+from tests.simulation.years.stories.telling import Report, Step, live, shrink
+from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.simulation
 
 
-@pytest.mark.seeds(3)
-def test_a_story_keeps_the_laws_and_each_law_has_something_to_decide(seed: int) -> None:
-    report, coverage = live(seed), Coverage(EVENTS)
-    coverage.add(report)
+def replayed(options: str) -> str:
+    """Do what ``scripts/replay_seed --story`` does. Only a new process can fix the order of sets."""
+    command = [sys.executable, "-m", "tests.simulation.years.stories.replay_stories", "--jobs=1", "--no-shrink"]
+    environment = os.environ | {"PYTHONHASHSEED": "0"}
+    done = subprocess.run(
+        [*command, *options.split()], cwd=ROOT, env=environment, capture_output=True, text=True, check=False
+    )
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
-    assert not report.breaches, str(report)
-    assert coverage.idle_laws == []
+
+def test_stories_keep_the_laws_and_each_law_has_something_to_decide() -> None:
+    assert "\n0 stories broke a law" in replayed("0 --count 3")
 
 
-def short_story(bug: str, events: str) -> Report:
+@pytest.mark.long
+def test_a_story_always_ends_with_the_same_ledger() -> None:
+    first, second = replayed("2"), replayed("2")
+
+    assert "The ledger ends with" in first
+    assert first == second
+
+
+@pytest.mark.long
+def test_the_shortcuts_change_nothing_that_the_laws_decide() -> None:
+    events = "get_key grant keep_private join_study restore merge_hospital"
+    real, short = short_story(events, is_real=True), short_story(events)
+
+    assert not real.breaches, str(real)
+    assert (real.sentences, real.decisions) == (short.sentences, short.decisions)
+
+
+def short_story(events: str, *bugs: str, is_real: bool = False) -> Report:
     """Let events happen at north, to Annie unless they name Anna. They draw allergies, and everybody asks."""
     named = (each.partition(":") for each in events.split())
-    with planted([bug]):
-        return live(15, [Step(event, person or "annie", "north", 1) for event, _, person in named])
+    with planted(bugs):
+        return live(15, [Step(event, person or "annie", "north", 1) for event, _, person in named], is_real=is_real)
 
 
 def test_a_planted_fault_is_told_in_sentences() -> None:
-    report = short_story("own_file", "get_key")
+    report = short_story("get_key", "own_file")
 
     assert "1. Annie gets a key at north.\n     BREACH of law 4, complete, or it says so: " in str(report)
 
@@ -56,7 +82,7 @@ def test_a_planted_fault_is_told_in_sentences() -> None:
     ],
 )
 def test_the_laws_notice_a_planted_fault(bug: str, law: int, events: str) -> None:
-    assert law in {each.law for each in short_story(bug, events).breaches}
+    assert law in {each.law for each in short_story(events, bug).breaches}
 
 
 def test_shrinking_keeps_only_the_steps_that_the_same_breach_needs() -> None:

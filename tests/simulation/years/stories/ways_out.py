@@ -19,7 +19,7 @@ import pytest
 from caretrace import CareTraceError
 from caretrace.client.errors import Exit
 from caretrace.client.http import Json
-from tests.simulation.years.stories.laws import Answer, Gap, Look, Served
+from tests.simulation.years.stories.laws import MISFILED, Answer, Gap, Look, Served
 from tests.simulation.years.stories.model import KINDS, MARKER, Asker, Key, Person, World
 from tests.simulation.years.stories.town import Town, hospital_of
 from tests.support.source_tree import ROOT
@@ -152,7 +152,7 @@ async def read_in_emergency(town: Town, _world: World, answer: Answer) -> None:
 @way_out("the library", Asker.WARD)
 async def read_on_the_ward(town: Town, _world: World, answer: Answer) -> None:
     answer.hospitals = {"north"}
-    if did := await file_at(town, answer.about, "north"):
+    if did := await file_at(town, answer.about, "north", answer):
         await town.sockets.run_client(lambda: _read_by_library(town, answer, Key(did, "nora", "north"), "TREAT"))
 
 
@@ -185,9 +185,11 @@ async def find_everywhere(town: Town, person: Person) -> tuple[list[str], set[st
     return sorted({each["patient"] for each in found["patients"] if each["exact"]}), silent
 
 
-async def file_at(town: Town, person: Person, hospital: str) -> str:
-    """Return the DID that a hospital's desk finds by a person's number; empty if it finds none."""
+async def file_at(town: Town, person: Person, hospital: str, answer: Answer | None = None) -> str:
+    """Return the DID that a desk finds by a person's number; empty if none. An error is a gap of the ``answer``."""
     _, found = await town.run(f"patient find {person.numbers[hospital]}", hospital)
+    if answer:
+        _note_gaps(answer, found)
     known = person.keys[hospital].did if hospital in person.keys and "error" in found else ""
     return next((each["patient"] for each in found.get("patients", ()) if each["patient"]), known)
 
@@ -207,6 +209,7 @@ def _seconds(instant: str) -> float:
 def _note_gaps(answer: Answer, said: Json) -> None:
     """Note what a command says about the gaps and the age of its answer."""
     answer.gaps += [Gap(hospital_of(each["member"]), each["types"]) for each in said.get("incomplete", ())]
+    answer.is_withheld |= bool(said.get("withheld"))
     for copy in said.get("ehr_copies", ()):
         hospital = hospital_of(copy["member"])
         answer.as_of_s |= {(hospital, kind): _seconds(instant) for kind, instant in copy["as_of"].items()}
@@ -259,10 +262,12 @@ def _read_by_library(town: Town, answer: Answer, key: Key, purpose: str | None, 
         try:
             return operation(*arguments, **options)
         except CareTraceError as error:
+            town.calendar.tell(key.signer, f"{operation.__name__}{arguments}: {error.code}")
             _note_gaps(answer, {"error": {"code": error.code}})
             return None
 
     listed = attempt(records.of_patient, key.did)
+    town.calendar.tell(key.signer, f"{listed} lacks {getattr(listed, 'incomplete', ())}")
     _note_gaps(answer, {name: msgspec.to_builtins(getattr(listed, name, ())) for name in ("incomplete", "ehr_copies")})
     for each in listed or ():
         is_current = each.newest == each.record and not each.entered_in_error
@@ -272,8 +277,14 @@ def _read_by_library(town: Town, answer: Answer, key: Key, purpose: str | None, 
 
 def _looks_in(town: Town, listed: Json) -> set[Look]:
     entries = [each for row in listed.get("looks", ()) for each in row["entries"]]
-    misfiled = map(Look.misfiled, range(sum(each["action"] == "read-misfiled" for each in entries)))
+    misfiled = (Look(_reader_of_other_file(each), MISFILED) for each in entries if each["action"] == "read-misfiled")
     return {*misfiled, *(_look_in(town, each) for each in entries if each.get("served") or each.get("study"))}
+
+
+def _reader_of_other_file(entry: Json) -> Asker:
+    if entry["purpose"] == "TREAT":
+        return Asker.PHYSICIAN if "east" in entry["actor_name"] else Asker.WARD
+    return Asker.RESCUER if entry["purpose"] == "ETREAT" else Asker.IMPOSTOR
 
 
 def _look_in(town: Town, entry: Json) -> Look:
