@@ -148,7 +148,7 @@ def test_the_days_of_the_list_are_those_of_the_users_time_zone() -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
         time.tzset()
-        rows = own_log_module.OneList(entries).rows
+        rows = own_log_module.OneList(entries=entries).rows
     time.tzset()
 
     assert [(row.day, len(row.entries)) for row in rows] == [("9999-12-31", 1), ("2026-07-02", 2), ("2026-07-01", 1)]

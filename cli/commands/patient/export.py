@@ -313,8 +313,7 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
     notes = ["the same command fetches what is missing" if is_later else words] if missing else []
     failures = {"this hospital's repeated openings are missing": failure, "a hospital's log is not checked": unchecked}
     notes += [f"{what}: {error}" for what, error in failures.items() if error and error.code != WITHHELD]
-    notes += [_WITHHELD_WORDS] if file.is_withheld else []
-    notes += map(printable, notes_on(gaps))
+    notes += [_WITHHELD_WORDS] * file.is_withheld + [*map(printable, notes_on(gaps))]
     is_forged = any(error and error.code == LogMismatchError.code for error in failures.values())
     code = Exit.UNVERIFIED if is_forged else Exit.UNREACHABLE if is_later else Exit.OK
     shown = fields | {"trail_complete": "proved" if trail.is_complete else "not proved; verify_export.py says why"}
