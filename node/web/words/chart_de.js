@@ -70,6 +70,7 @@ export default {
   'chart.onHold': 'pausiert',
   'chart.markedAt': 'als {status} vermerkt am {day} ({hospital})',
   'chart.activeYetEnded': 'als aktiv vermerkt, aber beendet am {day}',
+  'chart.endInWords': 'Ende: {text}',
   'chart.neverClosed': 'vor langer Zeit erfasst und nie abgeschlossen',
   'chart.suspected': 'Verdacht, nicht bestätigt',
   'chart.flag.HH': 'kritisch hoch',

@@ -70,6 +70,7 @@ export default {
   'chart.onHold': 'on hold',
   'chart.markedAt': 'marked {status} {day} at {hospital}',
   'chart.activeYetEnded': 'marked active, yet ended {day}',
+  'chart.endInWords': 'end: {text}',
   'chart.neverClosed': 'recorded long ago and never closed',
   'chart.suspected': 'suspected, not confirmed',
   'chart.flag.HH': 'critically high',

@@ -126,3 +126,7 @@ test('what the chart says of a record is also in its words', () => {
     [problem(ruledOut, { stage: [{ summary: { text: 'IV' } }] }), 'Name: Embolie; Side or certainty: ruled out; Severity: IV'],
   ]) assert.equal(sentence(factsOf(entriesOf([{ record: 'r', hospital: 'North', resource }], '2026-12-26')[0], () => undefined).facts), said);
 });
+
+test('an end in free text is shown, and folds nothing', async () => {
+  assert.match((await linesOf('problems', problem({ text: 'Epilepsy' }, { clinicalStatus: undefined, abatementString: 'ongoing' })))[0], /^Epilepsy.*end: ongoing/);
+});

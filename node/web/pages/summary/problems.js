@@ -24,11 +24,11 @@ function isFinding(concept) {
 const started = ({ resource }) => day(resource.onsetDateTime ?? resource.onsetPeriod?.start);
 const abated = ({ resource }) => day(resource.abatementDateTime ?? resource.abatementPeriod?.end);
 
-/** How a condition has ended; undefined if it goes on. Without a clinical status, a past abatement ends it. */
+/** How a condition has ended; undefined if it goes on. Without a clinical status, a past abatement ends it, but free text may say "ongoing". */
 export function endOf({ resource, now }) {
   if (codes(resource.clinicalStatus).length) return endAmong(resource, 'remission', 'resolved', 'inactive');
   if (dated(abated({ resource }), now).isFuture) return undefined;
-  return Object.keys(resource).some((key) => key.startsWith('abatement') && resource[key]) ? 'resolved' : undefined;
+  return Object.keys(resource).some((key) => key.startsWith('abatement') && key !== 'abatementString' && resource[key]) ? 'resolved' : undefined;
 }
 
 const isOver = (entry) => ['resolved', 'inactive'].includes(endOf(entry));
@@ -37,6 +37,7 @@ const remarksOf = (entry) => unique([
   named(entry.resource.code) ? codedAs(entry.resource.code) : narrativeOf(entry.resource),
   endOf(entry) && words(`chart.${endOf(entry)}`), isSuspected(entry) && words('chart.suspected'), named(entry.resource.severity),
   ...qualifiersOf(entry.resource.code), ...[entry.resource.bodySite].flat().map(named), ...notesOf(entry.resource),
+  string(entry.resource.abatementString) && words('chart.endInWords', { text: string(entry.resource.abatementString) }),
 ]);
 
 export function problems(entries, now) {
