@@ -295,8 +295,9 @@ class Gatekeeper:
         self._unreleased: dict[bytes, int] = {}
         # By permit: the call that was submitted with its request.
         self._early_servings: dict[bytes, bytes] = {}
-        # By the first permit of an announcement: until when its opened records may be used.
-        self._opened_early: dict[bytes, tuple[float, dict[bytes, _OpenedRecord]]] = {}
+        # By the first permit of an announcement, and the store's count of writes before it: until when its opened
+        # records may be used. Any later write may be a freeze or an objection.
+        self._opened_early: dict[tuple[bytes, int], tuple[float, dict[bytes, _OpenedRecord]]] = {}
         self._gathering = Gathering()
         # Threads that open many records from a fast disk would pass the interpreter back and forth for each row.
         self._opening = trio.Lock()
@@ -344,13 +345,14 @@ class Gatekeeper:
         async with self._turn(first):
             if not self._unreleased.keys().isdisjoint(permits):
                 return
+            writes = self._data_keys.store.writes
             with self._gathering.preparing():
                 records, _ = await self._wanted_records(peer, permits, expected.draft)
                 opened, _ = _fitting(await self._open_all(peer, records, expected.draft), CONTENTS_BYTES_MAX)
                 if permits[first].case is None:
                     await self._gathering.wait(len(permits))
             self._drop_opened_early()
-            self._opened_early[first] = trio.current_time() + OPENED_EARLY_S, opened
+            self._opened_early[first, writes] = trio.current_time() + OPENED_EARLY_S, opened
             if opened and ACCESSES.get(context.state, first) is None:
                 serving = ServeReads(tuple(opened)) if len(permits) > 1 else ServeAccess(first)
                 _, answer = await context.submit((announced.envelope, self._signed(serving)))
@@ -360,7 +362,7 @@ class Gatekeeper:
 
     def _drop_opened_early(self) -> None:
         now_s = trio.current_time()
-        self._opened_early = {first: each for first, each in self._opened_early.items() if now_s < each[0]}
+        self._opened_early = {key: each for key, each in self._opened_early.items() if now_s < each[0]}
 
     async def _answer_peer(self, peer: str, request: R, give: Callable[[str, R], Awaitable[T]]) -> T | PeerRefusal:
         try:
@@ -483,7 +485,7 @@ class Gatekeeper:
         """Open records and check their content, so that damaged records are not recorded as read."""
         records, withheld = await self._wanted_records(peer, accesses, self._context.state)
         self._drop_opened_early()
-        _, early = self._opened_early.pop(accesses[0], (0, {}))
+        _, early = self._opened_early.pop((accesses[0], self._data_keys.store.writes), (0, {}))
         closed = {access: record for access, record in records.items() if access not in early}
         found = {**early, **await self._open_all(peer, closed, self._foreseen())}
         opened, failed = _fitting({access: found[access] for access in records}, room_bytes)

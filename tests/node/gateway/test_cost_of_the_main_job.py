@@ -433,6 +433,25 @@ async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_revoc
 
 
 @pytest.mark.parametrize("chain", [5], indirect=True)
+async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_freeze(
+    owed, north, south, chain, nodes, monkeypatch
+) -> None:
+    await file(north, await north.create_patient("N-1"), range(3))
+    chain.grant(PIA, OF_SOUTH)
+    get, fetch = await login(south), nodes["south"].reader.fetch_keys
+
+    async def after_freeze(*arguments: Any, **options: Any) -> Any:
+        await nodes["north"].closures.freeze(PIA.key, None)
+        return await fetch(*arguments, **options)
+
+    monkeypatch.setattr(nodes["south"].reader, "fetch_keys", after_freeze)
+
+    answer = (await get(SEARCH)).text
+    assert "file.frozen" in answer
+    assert '"match"' not in answer
+
+
+@pytest.mark.parametrize("chain", [5], indirect=True)
 async def test_a_primary_puts_a_serving_behind_its_request_and_a_second_one_is_refused(north, chain) -> None:
     names, ben = await file(north, await north.create_patient("N-1"), range(2)), Actor("ben")
     chain.enrol(ben)
