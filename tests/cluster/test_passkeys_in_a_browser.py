@@ -91,7 +91,7 @@ def test_a_patient_registers_with_a_passkey_and_locks_a_thief_out_at_the_second_
         network.settle()
         phone.open(north)
         phone.press("#sign-in-again #touch")
-        phone.see("#said.wrong", "was replaced")
+        phone.see("#said.wrong", "was removed or replaced")
         assert passkeys(phone, of_phone) == 0
         open_empty(phone, north)
         phone.press("#lost")
