@@ -1,6 +1,6 @@
 """Four hospitals type docs/operating/go-live.md with the installed package, beside real programs.
 
-The EHR is as strict as Epic. ``GO_LIVE_EHR`` chooses another of ``VENDORS``; ``test_vendors.py`` covers all of them.
+The EHR is as strict as Epic. ``GO_LIVE_EHR`` chooses another of ``VENDORS``. At the end, north changes to each other.
 North and south log in at oidc-provider. East has LemonLDAP::NG with its defaults, and west lets it send groups.
 """
 
@@ -77,7 +77,11 @@ class Machine:
         _, *words = shlex.split(self.adapted(command))
         ports = ["--port", self._peers]
         if words[0] == "setup":
-            ports = ["--atna", f"127.0.0.1:{self._atna}"] if words[1:] else ["--listen", f"127.0.0.1:{self._https}"]
+            of_parts = {
+                "setup": ["--listen", f"127.0.0.1:{self._https}"],
+                "audit": ["--atna", f"127.0.0.1:{self._atna}"],
+            }
+            ports = of_parts.get(words[1] if words[1:] else "setup", [])
         # The passphrase stands for the operator's answer when a command asks for the organisation's.
         environment = self._environment | {"CARETRACE_PASSPHRASE": PASSPHRASE}
         if os.geteuid():
@@ -199,8 +203,8 @@ def commands_on(step: str, prompt: str) -> list[str]:
     return re.findall(f"^{prompt}# (.*)", STEPS[step], re.MULTILINE)
 
 
-def admit_otto(ehr: RealEhr) -> None:
-    otto = ehr.create(patient("", "4711", "Weiß", "Otto"))["id"]
+def admit_otto(ehr: RealEhr, number: str = "4711", family: str = "Weiß") -> None:
+    otto = ehr.create(patient("", number, family, "Otto"))["id"]
     ehr.create(entry("AllergyIntolerance", "", "Penicillin", otto, criticality="high", clinicalStatus=ACTIVE))
     ehr.create(entry("MedicationRequest", "", "Warfarin", otto))
     for each in range(45):
@@ -240,15 +244,15 @@ def log_in_at(pc: Browser, machine: Machine, user: str) -> None:
     pc.complaints()  # These are about the provider's forms.
 
 
-def see_ottos_allergy(pc: Browser) -> None:
-    pc.write("#search [name=name]", "Otto Weiss")
+def see_ottos_allergy(pc: Browser, family: str = "Weiß") -> None:
+    pc.write("#search [name=name]", f"Otto {family.replace('ß', 'ss')}")
     pc.write("#search [name=birth_date]", "9.2.1951")
 
     def is_found() -> bool:
         # On a busy machine, north may miss the 3 s. The page says so, and the physician searches again.
         pc.run("document.querySelector('#found').replaceChildren()")
         pc.press("button", "Emergency: ask all hospitals")
-        return "Otto Weiß" in pc.see("#found:has(h2)")
+        return f"Otto {family}" in pc.see("#found:has(h2)")
 
     until(is_found)
     pc.press("#found .glass", "Open without consent")
@@ -345,3 +349,16 @@ def test_a_physician_who_logs_in_at_lemonldap_with_its_defaults_sees_the_allergy
     see_ottos_allergy(pc)
 
     until(lambda: [each["actor_name"] for each in pilot.north.ask("access cases --open")["cases"]] == ["Doctor Who"])
+
+
+@pytest.mark.parametrize("name", [name for name, each in VENDORS.items() if each is not VENDOR])
+def test_setup_changes_to_another_vendors_ehr_and_its_allergy_is_seen(pilot: Pilot, pc: Browser, name: str) -> None:
+    vendor, number, family = VENDORS[name], str(4800 + [*VENDORS].index(name)), name.title()
+    pilot.ehr_login.mode = vendor()
+    admit_otto(pilot.ehr, number, family)
+    options = f"--vendor {vendor.settings.get('preset', 'other')} --practice {vendor.settings.get('practice', 'none')}"
+
+    assert "✓ north runs" in pilot.north.begin(f"caretrace setup ehr {options} --test-patient {number}").end()
+
+    log_in_at(pc, pilot.south, "anna")
+    see_ottos_allergy(pc, family)
