@@ -24,8 +24,10 @@ SCOPES = ("read", "consent", "care-team")
 
 
 def test_above_the_form_there_are_only_calls_that_enter_no_trail_of_a_patient() -> None:
-    # tests/node/contracts/test_study_exports_contract.py shows it for these.
-    assert {name for name, method in METHODS.items() if method.since > FORM} == {"study.admit", "study.register/2"}
+    # tests/node/contracts/test_study_exports_contract.py shows it for studies. A proposal names no patient.
+    newer = {name for name, method in METHODS.items() if method.since > FORM}
+
+    assert newer == {"network.propose/3", "study.admit", "study.register/2"}
 
 
 def test_only_an_empty_block_states_version_4_and_the_next_one_may_follow_at_once() -> None:
