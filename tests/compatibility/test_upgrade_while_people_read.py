@@ -27,8 +27,11 @@ def test_a_network_upgrades_node_by_node_and_votes_while_people_write_and_read(
     release: str, version: int, tmp_path_factory: pytest.TempPathFactory, tmp_path: Path
 ) -> None:
     folder, reads, has_changed = tmp_path_factory.mktemp("u") / "net", [], threading.Event()
-    options = ("--no-people", "--protocol", str(version - 1))
-    with running_network(folder, *options, program=past_release(release).program) as old:
+    with running_network(folder, "--no-people", program=past_release(release).program) as old:
+        # Both releases found a network with version 3: 0.5.0 rejects a newer genesis.
+        for released in range(4, version):
+            with Workload(old, seed=61, clients=1, pause_s=1.0):
+                move_to(old, released, "north", "south", "east")
         old.enrol()
         record = old.add_record()
         ask(old, "consent grant --patient pia --as pia --to ben --purpose TREAT --node north")
