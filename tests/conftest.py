@@ -41,6 +41,7 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "caretrace"))
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--seed", type=int, metavar="N", help="run every seeded test with this one seed")
+    parser.addoption("--real-starts", action="store_true", help="start the programs of long tests as users do")
 
 
 @pytest.hookimpl(wrapper=True)
@@ -69,9 +70,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
-    """Let test networks fork their commands and nodes, unless the test is marked ``long`` or ``no_forks``."""
+    """Let test networks fork their commands and nodes, unless the test is marked ``no_forks``."""
+    is_real = item.get_closest_marker("long") and item.config.getoption("--real-starts")
     # A variable: if this file imported tests/support/forks.py, every change would reach every test in --quick.
-    os.environ["TEST_MAY_FORK"] = str(not (item.get_closest_marker("long") or item.get_closest_marker("no_forks")))
+    os.environ["TEST_MAY_FORK"] = str(not (is_real or item.get_closest_marker("no_forks")))
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

@@ -1,8 +1,6 @@
 """The real release 0.5.0 files records wrongly. This release finds that in its home, and repairs it."""
 
 import json
-import os
-import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +9,7 @@ import pytest
 from tests.support.clinical_files import cda, encoded, letter
 from tests.support.deliveries import CASES_FOLDER
 from tests.support.past_release import VERSION_3, past_release
-from tests.support.running_network import base_port, installed_program
+from tests.support.running_network import RunningNetwork, base_port, installed_program
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -23,11 +21,8 @@ class Home:
         self.folder, self.program = folder, program
 
     def run(self, *arguments: str, exit_code: int = 0) -> Any:
-        environment = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"}
-        command = [str(self.program), *arguments, "--json"]
-        done = subprocess.run(command, cwd=self.folder, env=environment, capture_output=True, text=True, check=False)
-        assert done.returncode == exit_code, done.stdout + done.stderr
-        return json.loads(done.stdout)
+        network = RunningNetwork(self.folder / "caretrace-testnet", program=self.program)
+        return network.ask(*arguments, exit_code=exit_code)
 
     def ask(self, *arguments: str, exit_code: int = 0) -> Any:
         return self.run(*arguments, "--node", "north", exit_code=exit_code)

@@ -2,6 +2,8 @@
 
 A fork is a real process that can be signalled and killed. But all forks have the same modules and the same seed for
 ``hash``, so they cannot show a missing import, or that a result depends on the order of a set.
+
+The Python of any release can run this file, so it imports nothing from the tests.
 """
 
 import atexit
@@ -9,6 +11,7 @@ import ctypes
 import gc
 import json
 import os
+import runpy
 import select
 import signal
 import socket
@@ -18,14 +21,15 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cache, partial
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from tempfile import TemporaryDirectory, TemporaryFile
 from types import SimpleNamespace
 from typing import IO, Any, NoReturn
 
-from tests.support.source_tree import ROOT
-
 OUR_PROGRAM = [sys.executable, "-P", "-m", "cli.main"]
+STARTERS = ("cli.home", "cli.running", "cli.start")
+"""The modules that start nodes, in this release or an earlier one."""
 
 
 def are_allowed() -> bool:
@@ -82,11 +86,12 @@ class Fork:
 
 
 def run_in_fork(
-    arguments: Sequence[str], folder: Path, variables: Mapping[str, str], timeout_s: float
+    program: Path, arguments: Sequence[str], folder: Path, variables: Mapping[str, str], timeout_s: float
 ) -> subprocess.CompletedProcess[str]:
-    """Run a command to its end, without a terminal. Nodes that it starts are forks too."""
+    """Run a command of an installed ``caretrace`` to its end, without a terminal. Nodes that it starts are forks."""
+    server = _server(program.with_name("python"), variables.get("LD_PRELOAD", ""))
     with Path(os.devnull).open("rb") as nothing, TemporaryFile("w+") as output, TemporaryFile("w+") as errors:
-        fork = Fork(_server(variables.get("LD_PRELOAD", "")), arguments, folder, variables, [nothing, output, errors])
+        fork = Fork(server, arguments, folder, variables, [nothing, output, errors])
         try:
             exit_code = fork.wait(timeout_s)
         finally:
@@ -98,17 +103,17 @@ def run_in_fork(
 
 
 @cache
-def _server(libraries: str) -> str:
+def _server(python: Path, libraries: str) -> str:
     """Start the process that forks, and return the path of its socket. It ends when its standard input closes."""
     folder = TemporaryDirectory()
     atexit.register(folder.cleanup)
     path = f"{folder.name}/forks.sock"
     with socket.create_server(path, family=socket.AF_UNIX) as listener:
-        command = [sys.executable, "-m", __name__, str(listener.fileno())]
+        command = [python, "-P", __file__, str(listener.fileno())]
         process = subprocess.Popen(
             command,
-            cwd=ROOT,
-            env=os.environ | {"LD_PRELOAD": libraries},
+            cwd=folder.name,
+            env=os.environ | {"LD_PRELOAD": libraries, "PYTHONPATH": ""},
             stdin=subprocess.PIPE,
             pass_fds=[listener.fileno()],
             start_new_session=True,
@@ -120,11 +125,14 @@ def _server(libraries: str) -> str:
 def _load(server: str) -> None:
     """Import all commands and the node, and let commands start nodes as forks."""
     gc.disable()
-    import_module("node.runtime.libp2p_loading").load_libp2p()
+    if find_spec("node.runtime.libp2p_loading"):
+        import_module("node.runtime.libp2p_loading").load_libp2p()
     import_module("node.runtime.process")
-    preloaded = import_module("tests.compatibility.preloaded_program")
-    preloaded.load(preloaded.caretrace)
-    import_module("cli.home").subprocess = SimpleNamespace(Popen=partial(_start_in_background, server))
+    preloaded = runpy.run_path(str(Path(__file__).parents[1] / "compatibility" / "preloaded_program.py"))
+    preloaded["load"](preloaded["caretrace"])
+    forking = SimpleNamespace(**vars(subprocess) | {"Popen": partial(_start_in_background, server)})
+    for name in filter(find_spec, STARTERS):
+        import_module(name).subprocess = forking
     gc.freeze()  # Else each fork would copy all pages to look for garbage in them.
     gc.enable()
 

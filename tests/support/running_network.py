@@ -85,8 +85,8 @@ class RunningNetwork:
             self.settle()
         # Python and libraries may read other variables only once, while the program loads.
         is_usual = all(name.startswith(("CARETRACE_", "LD_PRELOAD")) for name, _ in self.more)
-        if forks.are_allowed() and is_usual and self.program == installed_program():
-            return forks.run_in_fork(arguments, self.folder.parent, self.environment, COMMAND_TIMEOUT_S)
+        if forks.are_allowed() and is_usual:
+            return forks.run_in_fork(self.program, arguments, self.folder.parent, self.environment, COMMAND_TIMEOUT_S)
         return subprocess.run(
             [self.program, *arguments],
             cwd=self.folder.parent,
