@@ -2,7 +2,7 @@
 
 scripts/drill runs this in namespaces of its own. It plays the cluster manager, and takes over at once. The gateway's
 address moves with the node, and the node has one address on each machine. Each fourth machine does not lose power, but
-hangs, and wakes up after the takeover.
+hangs, and wakes up after the takeover. Ceph then refuses its writes, or never answers: each eighth gets no answer.
 """
 
 import argparse
@@ -23,6 +23,7 @@ from threading import Event, Thread
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, Node
+from node.runtime.disk_proof import SILENT_S
 from testnet.cluster import Cluster, describe_gateway, gateway_pid, load_cluster, physician_token, stop_node
 from testnet.main_job import Chart, FhirClient, invented, new_charts
 from tests.support.ceph import MountedImage, ceph, fence, run
@@ -77,12 +78,19 @@ class Machine:
         gateway.kill()
         gateway.wait()
 
-    def wake_up(self) -> int:
+    def wake_up(self, *, is_disk_silent: bool) -> int:
         """Wait until the node has ended by itself. Return how many connections it has made before."""
-        log = self._folder / "start.log"
+        node, log = self.programs[0], self._folder / "start.log"
         before = log.read_text().count("connected to")
-        self.programs[0].send_signal(signal.SIGCONT)
-        self.programs[0].wait(PATIENCE_S)
+        if is_disk_silent:
+            self.disk.client.send_signal(signal.SIGSTOP)
+        node.send_signal(signal.SIGCONT)
+        try:
+            node.wait(SILENT_S)
+        except subprocess.TimeoutExpired:
+            # A fenced client may also hang by itself. No process can end until its write returns, so let that fail.
+            self.disk.client.kill()
+            node.wait(PATIENCE_S)
         return log.read_text().count("connected to") - before
 
     def lose_power(self) -> None:
@@ -146,17 +154,19 @@ def found_by_south(cluster: Cluster, chart: Chart) -> Counter[str]:
 
 def take_over(cluster: Cluster, machines: list[Machine], chart: Chart) -> dict[str, float]:
     """Let the newest machine fail while results arrive, and start the next one."""
-    old, laboratory, hangs = machines[-1], Laboratory(cluster, chart), len(machines) % 4 == 0
+    old, laboratory, number = machines[-1], Laboratory(cluster, chart), len(machines)
+    hangs = number % 4 == 0
     laboratory.await_more(20)
     time.sleep(random.random())
     (old.hang if hangs else old.lose_power)()
     *_, last = laboratory.acknowledged.values()
     fence()
     fenced_s = time.monotonic()
-    machines.append(Machine(cluster, len(machines)))
+    machines.append(Machine(cluster, number))
     machines[-1].start()
     succeeds(lambda: south_reads(cluster, last))
-    figures = {"seconds": round(time.monotonic() - fenced_s, 1), "intrusions": old.wake_up() if hangs else 0}
+    figures = {"seconds": round(time.monotonic() - fenced_s, 1)}
+    figures["intrusions"] = old.wake_up(is_disk_silent=number % 8 == 0) if hangs else 0
     old.lose_power()
     laboratory.await_more(5)
     laboratory.stop()
