@@ -48,10 +48,10 @@ from node.vault.errors import BlobDamagedError, BlobNotFoundError, VaultError, V
 from node.vault.folder import BlobFolder, Folder
 from node.vault.inventory import LOST_RECORDS, MISSING_RECORDS, Inventory, kind_of_file, read_records
 from node.vault.mounts import MARKER, mounts_of
-from node.vault.rows import BLOB, RECORD, shared
+from node.vault.rows import shared
 from node.vault.small_files import move_restored_files
 from node.vault.store import Store
-from node.vault.store_files import StoreFiles, StorePlace, count_rows, has_row, is_unused
+from node.vault.store_files import StoreFiles, StorePlace, count_records, has_row, is_unused
 from node.vault.tombstones import FILE as TOMBSTONES
 from node.vault.tombstones import TombstoneFile
 from node.vault.vault import Vault, without_checksums
@@ -255,7 +255,8 @@ def _copy_vault(
     large = store.records - store.blobs if store else 0
     if store and records + large > len(names):
         with closing(StoreFiles(place, writable=False)) as files:
-            large = min(large, count_rows(files.reader, RECORD) - count_rows(files.reader, BLOB))
+            keys, small = count_records(files.reader)
+        large = min(large, keys - small)
     records += large
     if (lost := records - len(names)) > 0:
         damaged[f"{lost} of {records + (store.blobs if store else 0)} records"] = (
@@ -392,7 +393,7 @@ def open_records(
             bad |= restore_store(backups, content.store, identities, place)
         with closing(Store(place)) as store:
             data_keys = DataKeys(store, files[0].public["encryption"], secrets)
-            records, vault = {*data_keys.records()}, Vault(backups.vault.files, store)
+            records, vault = {*data_keys.records()} - data_keys.half_erased(), Vault(backups.vault.files, store)
             for count, record in enumerate(records, 1):
                 try:
                     data_key = data_keys.get(record)

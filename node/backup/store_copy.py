@@ -28,7 +28,6 @@ from node.vault.rows import (
     KEY_BYTES,
     NAMES_KEY,
     NO_KEY,
-    RECORD,
     SCHEMA,
     RowKeys,
     key_file_head,
@@ -42,7 +41,7 @@ from node.vault.rows import (
 from node.vault.store_files import (
     StoreFiles,
     StorePlace,
-    count_rows,
+    count_records,
     create_database,
     dead_slots,
     join,
@@ -89,7 +88,7 @@ def copy_store(place: StorePlace, backups: Backups, recipients: Sequence[x25519.
                 while rows.copy_segment(only_full=False):
                     pass
                 rows.find_unlisted(dead)
-                records, blobs = count_rows(database, RECORD), count_rows(database, BLOB)
+                records, blobs = count_records(database)
             pieces = _copy_keys(files.keys, rows.last, dead, backups, recipients, earlier)
         rows.check_keys(pieces)
     copy = StoreCopy(id=random(16).hex(), records=records, blobs=blobs, segments=rows.segments, keys=pieces)

@@ -89,20 +89,26 @@ def destroy(vault: Vault, data_keys: DataKeys, record: bytes) -> None:
 
     Raises:
         DiskMissingError: the disk of one of them is not mounted. The key still exists.
+        VaultFullError: the store's disk is full. Repeat the call.
     """
     vault.files.require()
     with data_keys.store.together():
         # The key goes last: while it is there, the next attempt can still find both.
-        try:
-            vault.remove(data_keys.get(record).blob)
-        except (BlobNotFoundError, DataKeyDamagedError):
-            pass
-        except DiskMissingError:
-            raise
-        except VaultUnreachableError as error:
-            # Destroy the key anyway: without it, nobody can read the ciphertext that stays in the vault.
-            log.warning("the ciphertext of record %s stays in the vault, and opens no more: %s", record.hex(), error)
+        with suppress(BlobNotFoundError, DataKeyDamagedError):
+            if not vault.is_row(blob := data_keys.get(record).blob):
+                data_keys.begin_erasure(record)
+            _remove_ciphertext(vault, record, blob)
         data_keys.destroy(record)
+
+
+def _remove_ciphertext(vault: Vault, record: bytes, blob: bytes) -> None:
+    try:
+        vault.remove(blob)
+    except DiskMissingError:
+        raise
+    except VaultUnreachableError as error:
+        # The key is destroyed anyway: without it, nobody can read the ciphertext that stays in the vault.
+        log.warning("the ciphertext of record %s stays in the vault, and opens no more: %s", record.hex(), error)
 
 
 _REQUESTS = b""

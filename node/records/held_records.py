@@ -45,6 +45,7 @@ from node.contracts.entries import (
     all_names,
 )
 from node.contracts.policy import DAY_MAX, UNDATED, RecordFacts, days_of
+from node.contracts.record import must_give_back
 from node.contracts.record_state import (
     KINDS,
     VERSIONS_MAX,
@@ -184,10 +185,17 @@ class HeldRecords:
         """Tell whether a lost version was sent again, and is here as a later version."""
         return has_returned(self._ledger.state, self.data_keys, record, self.knowledge().outline)
 
-    def must_erase(self, record: bytes) -> bool:
-        """Tell whether this member still has to carry out the erasure of a record."""
-        state = self._ledger.state
-        return any(is_owed(state, record, name) for name in all_names(self._custodian.member, state))
+    def must_keep(self, record: bytes, time_s: int) -> bool:
+        """Tell whether this member holds a record according to the ledger, and has no reason to destroy it."""
+        state, member = self._ledger.state, self._custodian.member
+        if (entry := RECORDS.get(state, record)) is None:
+            return False
+        holders = own_holders(state, load_holders(state, record, entry), member)
+        own = [each for each in holders if each.destroyed_ms is None]
+        if any(each.until_s is not None and time_s <= each.until_s for each in own):
+            return True
+        is_due = any(is_owed(state, record, each.member) for each in own)
+        return bool(own) and not is_due and not must_give_back(state, member, record, entry, time_s)
 
     def knowledge(self) -> "Knowledge":
         """Return what this member knows now, for a request about several records."""

@@ -93,7 +93,8 @@ class Inspection:
 
     def _is_no_loss(self, record: bytes) -> bool:
         """Tell whether a record that does not open was sent again, or is being erased."""
-        return self._held.has_returned(record) or self._held.must_erase(record)
+        time_s = self._ledger.head.header.time_ms // 1000
+        return self._held.has_returned(record) or not self._held.must_keep(record, time_s)
 
     def _mend(self, backup: Path, tell: Callable[[], None]) -> None:
         """Put back the rows that a backup has, and accept the bucket that the settings name."""

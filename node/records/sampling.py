@@ -17,8 +17,6 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.transaction import Transaction, registered_records
 from node.config import Home
 from node.contracts.entries import RECORDS
-from node.contracts.record import must_give_back
-from node.contracts.record_state import is_owed, load_holders, own_holders
 from node.member.context import MemberContext
 from node.member.followers import CommittedBlock, Follower
 from node.member.threads import in_thread
@@ -204,18 +202,7 @@ class Sampling(Follower[bytes]):
         return False
 
     def _is_expected(self, record: bytes) -> bool:
-        """Tell whether this member holds a record according to the ledger, and has no reason to destroy it."""
-        state, member, time_s = self._context.state, self._context.member, self._context.now_s()
-        entry = RECORDS.get(state, record)
-        if entry is None or record in self._lost:
-            return False
-        own = [
-            each for each in own_holders(state, load_holders(state, record, entry), member) if each.destroyed_ms is None
-        ]
-        if any(each.until_s is not None and time_s <= each.until_s for each in own):
-            return True
-        is_due = any(is_owed(state, record, each.member) for each in own)
-        return bool(own) and not is_due and not must_give_back(state, member, record, entry, time_s)
+        return record not in self._lost and self._held.must_keep(record, self._context.now_s())
 
     def _judge_bucket(self, sample: Sequence[bytes]) -> None:
         """Mark an unmarked bucket, unless it has none of the sampled ciphertexts that should be there."""

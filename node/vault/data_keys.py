@@ -26,7 +26,7 @@ from caretrace.protocol.codec import UINT_MAX, DecodeError, Form, Uint, Value, e
 from node.vault.errors import BlobNotFoundError, DataKeyDamagedError, RowDamagedError, VaultError
 from node.vault.own_seals import OwnSeals
 from node.vault.recent import Recent
-from node.vault.rows import NAMES_KEY, PENDING, RECORD, tags_of
+from node.vault.rows import ERASING, NAMES_KEY, PENDING, RECORD, tags_of
 from node.vault.store import SecretRows, Store
 
 log = logging.getLogger("caretrace.custody")
@@ -216,9 +216,18 @@ class DataKeys:
         except SealError as error:
             return str(error)
 
+    def begin_erasure(self, record: bytes) -> None:
+        """Note at once, also within ``store.together()``, that a record's file goes before its key."""
+        self.store.add({f"{ERASING}-{record.hex()}": b"\x01"})
+
+    def half_erased(self) -> set[bytes]:
+        """Return the records between ``begin_erasure`` and ``destroy``."""
+        return {record for record, _ in SecretRows(self.store, ERASING).items()}
+
     def destroy(self, record: bytes) -> None:
         """Overwrite and remove a record's key: its ciphertext can never be opened again."""
-        self.store.erase(record.hex(), f"{record.hex()}{_PENDING}", f"{_COPY}-{record.hex()}")
+        name = record.hex()
+        self.store.erase(name, f"{name}{_PENDING}", f"{_COPY}-{name}", f"{ERASING}-{name}")
 
     def records(self) -> Iterator[bytes]:
         """Yield the records whose keys are here, in no order. During a migration, one may come twice."""

@@ -41,6 +41,8 @@ SCHEMA = FileSchema(
 
 RECORD, PENDING, BLOB = "record", "pending", "blob"
 """Kinds of rows: data keys, data keys that release 0.5.0 had not confirmed, and small ciphertexts."""
+ERASING = "erasing"
+"""The kind of the notes that a record's file is being erased, so that its key may have no ciphertext."""
 INDEX = "index"
 """The kind of the index of facts, which the node can build again."""
 NAME = re.compile(r"\A(?:[a-z]{1,16}-[0-9a-f]{2,96}|[0-9a-f]{64}(?:\.pending)?|names\.key)\Z")

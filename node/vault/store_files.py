@@ -20,7 +20,20 @@ from node.vault.errors import (
 )
 from node.vault.folder import disk_errors_named, shred
 from node.vault.mounts import MARKER, MARKER_TEXT, ROW_KEYS, UNPACKED_KEYS, Mount, mounts_of
-from node.vault.rows import DATABASE, FIRST_SLOT, NO_KEY, SCHEMA, RowKeys, key_file_head, open_row, tag_of, tags_of
+from node.vault.rows import (
+    BLOB,
+    DATABASE,
+    ERASING,
+    FIRST_SLOT,
+    NO_KEY,
+    RECORD,
+    SCHEMA,
+    RowKeys,
+    key_file_head,
+    open_row,
+    tag_of,
+    tags_of,
+)
 from storage.files import make_folder, sync_folder
 from storage.sqlite import is_damage
 
@@ -127,9 +140,12 @@ def dead_slots(database: sqlite3.Connection, keys: RowKeys) -> list[int]:
     return [slot for (slot,) in database.execute(query, (FIRST_SLOT, keys.slots))]
 
 
-def count_rows(database: sqlite3.Connection, kind: str) -> int:
-    """Return the number of rows of a kind."""
-    return int(database.execute("SELECT count(*) FROM items WHERE tag > ? AND tag < ?", tags_of(kind)).fetchone()[0])
+def count_records(database: sqlite3.Connection) -> tuple[int, int]:
+    """Return how many data keys must have a ciphertext, and how many ciphertexts are rows."""
+    count = "(SELECT count(*) FROM items WHERE tag > ? AND tag < ?)"
+    tags = (*tags_of(RECORD), *tags_of(ERASING), *tags_of(BLOB))
+    records, erasing, blobs = database.execute(f"SELECT {count}, {count}, {count}", tags).fetchone()
+    return max(records - erasing, 0), blobs
 
 
 def create_database(path: Path) -> sqlite3.Connection:

@@ -1,13 +1,17 @@
-"""What a full disk of backups does to those that lie on it."""
+"""What a full disk does to backups: their own disk, or one of the home."""
 
 import errno
 import os
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
 from node.backup.sets import BackupError, Backups, BackupSet
+from node.config import Home
+from node.records.erasure import destroy
 from node.vault.errors import VaultFullError
 from node.vault.vault import Vault
 from tests.support.backed_up import CONTENT, Hospital
@@ -62,6 +66,23 @@ def test_a_full_disk_of_the_home_removes_no_backup(north: Hospital, monkeypatch:
         north.back_up(day=2, makes_room=True)
 
     assert (refused.value.code, north.backups.names()) == ("backup.database", kept)
+
+
+@pytest.mark.parametrize(("refused", "records"), [("add", 2), ("change", 1)], ids=["at once", "half way"])
+def test_an_erasure_that_the_stores_full_disk_stops_is_no_damage_and_hides_none(
+    north: Hospital, tmp_path: Path, refused: str, records: int
+) -> None:
+    erase = partial(destroy, north.vault, north.data_keys(north.home), b"\x01" * 32)
+    with patch.object(north.store, refused, side_effect=VaultFullError("full")), pytest.raises(VaultFullError):
+        erase()
+
+    made = north.back_up()
+    restored = north.restore(made.name, Home(tmp_path / "other"))
+    assert (made.damaged, north.not_opening(), restored.missing, restored.blobs) == ({}, {}, {}, records)
+
+    erase()
+    north.vault.remove(bytes.fromhex(north.records[1]))
+    assert [*north.back_up(day=1).damaged] == ["1 of 1 records"]
 
 
 def test_the_last_file_of_a_backup_also_finds_room(north: Hospital, monkeypatch: pytest.MonkeyPatch) -> None:

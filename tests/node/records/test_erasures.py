@@ -128,6 +128,20 @@ async def test_what_a_law_keeps_is_kept_for_its_years_and_then_destroyed(hospita
     assert holder(hospitals).destroyed_ms is not None
 
 
+@pytest.mark.parametrize(("retain_years", "is_named"), [(0, False), (10, True)])
+async def test_a_missing_ciphertext_that_waits_for_its_erasure_is_damage_only_if_a_law_keeps_it(
+    hospitals: Hospitals, retain_years: int, is_named: bool
+) -> None:
+    north = hospitals.north
+    ask(hospitals)
+    if retain_years:
+        await settled(erasures(hospitals, north, retain_years))
+
+    north.vault.remove(north.data_keys.get(hospitals.record).blob)
+
+    assert bool(north.inspection.run(lambda _done, _of: None).damaged) == is_named
+
+
 async def test_what_the_operator_said_before_stands_against_the_settings(hospitals: Hospitals) -> None:
     chain = hospitals.chain
     said = RetainRecord(hospitals.record, "legal-claims", chain.time_s + 30 * DAY_S)
