@@ -1,8 +1,10 @@
 """Tells Sphinx how to make a site of the Markdown pages. ``scripts/site`` runs it at the top of the tree."""
 
+import gc
 import json
 import re
 from collections.abc import Iterator
+from html import escape
 from pathlib import Path
 from typing import Any
 
@@ -91,6 +93,33 @@ def add_contents(_app: Any, page: str, source: list[str]) -> None:
         source[0] += "\n".join(["", "```{toctree}", *options, *pages, "```", ""])
 
 
+def sidebar_list(app: Any, current: str, entries: list[str], level: int = 1) -> str:
+    """Return links to these pages. Only the branch with the ``current`` page shows the pages below it."""
+
+    def leads_here(page: str) -> bool:
+        return page == current or any(map(leads_here, below(page)))
+
+    def below(page: str) -> list[str]:
+        return app.env.toctree_includes[page] if page in BELOW else []
+
+    items = []
+    for entry in entries:
+        title, _, page = entry.replace("<self>", f"<{root_doc}>").removesuffix(">").rpartition(" <")
+        address = app.builder.get_relative_uri(current, page) or "#"
+        link = f'<a class="reference internal" href="{address}">{escape(title or app.env.titles[page].astext())}</a>'
+        branch = sidebar_list(app, current, below(page), level + 1) if leads_here(page) else ""
+        items.append(f'<li class="toctree-l{level}{" current" if leads_here(page) else ""}">{link}{branch}</li>')
+    return f"<ul>{''.join(items)}</ul>" if items else ""
+
+
+def add_sidebar(app: Any, page: str, _template: str, context: dict[str, Any], _doctree: Any) -> None:
+    """Give the theme its sidebar. Sphinx's own copies every heading of the manual for each page, which is slow."""
+    context["toctree"] = lambda **_options: "".join(
+        f'<p class="caption"><span class="caption-text">{caption}</span></p>{sidebar_list(app, page, entries)}'
+        for caption, entries in CONTENTS.items()
+    )
+
+
 def passages(element: Any) -> Iterator[str]:
     """Yield the paragraphs, rows of tables and examples of a section, without those of its subsections."""
     for child in element.children:
@@ -125,5 +154,7 @@ def write_sections(app: Any, error: Exception | None) -> None:
 
 def setup(app: Any) -> None:
     """Register the hooks."""
+    gc.set_threshold(200_000)  # The pages' trees stay in memory, so frequent collections would find nothing.
     app.connect("source-read", add_contents)
+    app.connect("html-page-context", add_sidebar, priority=400)  # Before the theme's hook.
     app.connect("build-finished", write_sections)

@@ -28,13 +28,14 @@ def type_of(schema: Json) -> str:
 
 
 def table(title: str, schemas: Json, required: list[str]) -> str:
-    """Return a row for each parameter or field."""
-    rows = []
+    """Return a table of parameters or fields. Those with the same type and meaning share a row."""
+    names: dict[str, list[str]] = {}
     for name, schema in schemas.items():
         limits = [f"{key} `{json.dumps(schema[key])}`" for key in ("default", "maximum", "maxItems") if schema.get(key)]
-        notes = "; ".join(filter(None, [schema.get("description"), *limits])).replace("|", "\\|")
-        rows.append(f"| `{name}`{'' if name in required else '?'} | {type_of(schema)} | {notes} |")
-    return "\n".join([f"| {title} | type | |", "|---|---|---|", *rows]) if rows else ""
+        words = "; ".join(filter(None, [type_of(schema), schema.get("description"), *limits])).replace("|", "\\|")
+        names.setdefault(words, []).append(f"`{name}{'' if name in required else '?'}`")
+    rows = [f"| {', '.join(each)} | {words} |" for words, each in names.items()]
+    return "\n".join([f"| {title} | type |", "|---|---|", *rows]) if rows else ""
 
 
 def routes(document: Json) -> Iterator[str]:
@@ -48,7 +49,8 @@ def routes(document: Json) -> Iterator[str]:
             answers = {f"Answer {code}": each for code, each in operation["responses"].items() if code != "default"}
             for title, message in {"Body": operation.get("requestBody", {}), **answers}.items():
                 for media_type, content in message.get("content", {}).items():
-                    yield f"{title}: {type_of(content.get('x-oai-itemSchema', content['schema']))}, as `{media_type}`"
+                    form = "" if media_type == "application/json" else f", as `{media_type}`"
+                    yield f"{title}: {type_of(content.get('x-oai-itemSchema', content['schema']))}{form}"
 
 
 def paragraphs() -> Iterator[str]:
@@ -56,7 +58,8 @@ def paragraphs() -> Iterator[str]:
     node = create_app(MagicMock()).openapi()
     # Some of its structs have the names of the node's, with other fields.
     tokens = json.loads(json.dumps(create_own_app(MagicMock()).openapi()).replace("/schemas/", "/schemas/Token-"))
-    yield from ("# Routes and their answers", "[The HTTP interface](../http.md) is the guide. `?` means optional.")
+    yield from ("# Routes and their answers", "[The HTTP interface](../http.md) is the guide.")
+    yield "`?` means optional. Bodies and answers are JSON, unless another media type is named."
     yield from ("## The node", *routes(node), "## The token socket", *routes(tokens), "## Refusals of a node")
     yield "\n".join(f"* `{code}`: {refusal.words}" for code, refusal in sorted(AT_THE_NODE.items()))
     yield "## Types"
