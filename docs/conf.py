@@ -1,6 +1,5 @@
 """Tells Sphinx how to make a site of the Markdown pages. ``scripts/site`` runs it at the top of the tree."""
 
-import gc
 import json
 import re
 from collections.abc import Iterator
@@ -48,13 +47,15 @@ BELOW = {
     "docs/library": ["../examples/README"],
     "docs/operating": re.findall(r"\((operating/(?!go-live)[\w-]+)\.md", OPERATING),
     "docs/reference/README": ["*"],
+    "docs/security": ["security/*"],
+    "docs/upgrading": ["older-releases"],
     "docs/spec/README": ["*"],
     "docs/spec/contracts": ["contracts/*"],
 }
 """The pages that the sidebar shows below a page."""
 
 KINDS = (
-    ("docs/(reference/(settings|metrics)|cli|http|law|security|glossary)", "Reference", 0.75),
+    ("docs/(reference/(settings|metrics)|cli|http|law|security.*|older-releases|glossary)", "Reference", 0.75),
     ("docs/(reference/.*|templates/.*)|CHANGELOG", "Reference", 0.55),
     ("docs/spec/.*", "Specification", 0.5),
     ("docs/(adr/.*|contributing)", "Design", 0.45),
@@ -66,6 +67,7 @@ KINDS = (
 project = "CareTrace"
 root_doc = "README"
 include_patterns = ["*.md", "docs/**.md", "docs/**.rst", "examples/*.md"]
+exclude_patterns = [".*", "build", "dist", "scripts", "tests"]  # Or Sphinx would walk through all their files.
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 myst_enable_extensions = ["html_image"]
 myst_heading_anchors = 5
@@ -145,6 +147,11 @@ def sections(app: Any, page: str) -> Iterator[dict[str, Any]]:
         }
 
 
+def skip_index(app: Any, page: str, _source: list[str]) -> None:
+    """Keep a page out of Sphinx's own index, which is slow to build, and which the search does not use."""
+    app.env.metadata[page]["no-search"] = ""
+
+
 def write_sections(app: Any, error: Exception | None) -> None:
     """Write the text for the search. Sphinx's own index knows only whole pages, and not how often they have a word."""
     if error is None:
@@ -154,7 +161,7 @@ def write_sections(app: Any, error: Exception | None) -> None:
 
 def setup(app: Any) -> None:
     """Register the hooks."""
-    gc.set_threshold(200_000)  # The pages' trees stay in memory, so frequent collections would find nothing.
     app.connect("source-read", add_contents)
+    app.connect("source-read", skip_index)
     app.connect("html-page-context", add_sidebar, priority=400)  # Before the theme's hook.
     app.connect("build-finished", write_sections)

@@ -1,4 +1,4 @@
-"""Decides which of a patient's records are closed to their guardians (docs/security.md, Guardians).
+"""Decides which of a patient's records are closed to their guardians (docs/security/privacy.md, Guardians).
 
 The labels ``NOPAT`` and ``ADOL`` close a record at any age. From an age that the hospital sets, a child's sensitive
 topics are closed too. The holder of a record decides, and tells other members what to leave out of a guardian's lists.

@@ -1,4 +1,4 @@
-"""Decides what a delegate or guardian sees if something is hidden from them (docs/security.md, Delegates).
+"""Decides what a delegate or guardian sees if something is hidden from them (docs/security/privacy.md, Delegates).
 
 They see that something is hidden, and not what: no hidden record, no line about one, no research, and no condition of
 a rule that could name the topic.

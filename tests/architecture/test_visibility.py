@@ -1,4 +1,4 @@
-"""docs/security.md says of every field of the ledger who can read it."""
+"""docs/security/members.md says of every field of the ledger who can read it."""
 
 import re
 from typing import Any
@@ -25,7 +25,7 @@ def fields_of(described: Any, inside: frozenset[type] = frozenset()) -> set[str]
 
 
 def table_of_fields() -> list[list[str]]:
-    page = (ROOT / "docs" / "security.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "security" / "members.md").read_text(encoding="utf-8")
     (table,) = re.findall(r"\| fields \|.*?\n\|---\|---\|---\|\n(.*?)\n\n", page, re.DOTALL)
     return [re.findall(r"`([a-z_]+)`", row.split("|")[1]) for row in table.splitlines()]
 

@@ -1,11 +1,12 @@
-"""docs/security.md lists every way in which content or a key can leave a hospital, with its line and its test."""
+"""The manual lists every way in which content or a key can leave a hospital, with its line and its test."""
 
 import ast
 import re
 
 from tests.support.source_tree import ROOT, python_files, syntax_of
 
-SECTION = (ROOT / "docs" / "security.md").read_text().partition("## What leaves a hospital")[2].partition("\n## ")[0]
+PAGE = ROOT / "docs" / "security" / "members.md"
+SECTION = PAGE.read_text().partition("## What leaves a hospital")[2].partition("\n## ")[0]
 ROWS = [[cell.strip() for cell in row.split("|")[1:-1]] for row in SECTION.splitlines() if row.startswith("| ")][1:]
 
 
