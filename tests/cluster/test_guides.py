@@ -1,5 +1,7 @@
 """What the guides tell their readers to type, typed in its order. Each guide has people of its own."""
 
+import json
+import re
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from functools import lru_cache
@@ -7,9 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.mock_ehr import entry, mock_ehr, patient
 from tests.support.running_network import RunningNetwork, installed_program, running_network
+from tests.support.smtp_server import SmtpServer
 from tests.support.source_tree import ROOT
-from tests.support.typed_pages import Reader, commands_of
+from tests.support.tls_front import make_certificate
+from tests.support.typed_pages import Prompted, Reader, commands_of
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -20,6 +25,7 @@ ON_NETWORKS = {
     "--protocol 4": [
         *(FOLDER / f"{name}.md" for name in ("auditor", "README", "privacy-officer", "products")),
         ROOT / "docs" / "operating" / "access-log.md",
+        ROOT / "docs" / "filing.md",
     ],
     "--gateway": [FOLDER / "integrator.md"],
     # The operator's comes last: it gives a hospital new keys, and so begins an epoch that the others do not speak of.
@@ -80,6 +86,48 @@ def test_every_command_of_a_guide_does_in_its_order_what_it_says(
             read(readers[page], commands_of(FOLDER / "README.md")["The cast"])
 
     read(readers[page], commands_of(page)[part])
+
+
+def follow_settings(network: RunningNetwork, name: str, replaced: str, by: str) -> list[str]:
+    """Give north the first settings of an operator's page, for a server of the test. Return the page's commands."""
+    page, config = ROOT / "docs" / "operating" / name, network.folder / "north" / "config.toml"
+    settings = re.findall(r"```toml\n(.*?)```", page.read_text(), re.DOTALL)[0]
+    assert replaced in settings
+    top, bracket, table = settings.replace(replaced, by).partition("[")
+    config.write_text(f"{top}{config.read_text()}\n{bracket}{table}")
+    return [each for part in commands_of(page).values() for each in part if isinstance(each, Prompted)]
+
+
+def test_an_operator_connects_the_ehr_as_its_page_says(network_with: Callable[[str], RunningNetwork]) -> None:
+    network = network_with("--protocol 4")
+    reader = reader_of(network, "source")
+    with mock_ehr() as ehr:
+        ehr.put(patient("p1", "4711"), entry("AllergyIntolerance", "a1", "Latex"), entry("Condition", "c1", "Asthma"))
+        make_key, test, status = follow_settings(network, "source.md", "https://ehr.north.example/fhir", ehr.base)
+
+        reader.type_in(make_key)
+        ehr.keys = json.loads((reader.folder / "caretrace-jwks.json").read_text())["keys"]
+        reader.type_in(test)
+        network.restart("north")
+        reader.type_in(status)
+
+    assert ehr.logins
+
+
+def test_an_operator_connects_the_mail_server_as_its_page_says(
+    network_with: Callable[[str], RunningNetwork], tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    network = network_with("--protocol 4")
+    smtp = SmtpServer(certificate := make_certificate(tmp_path, "localhost"), login="\0caretrace\0secret")
+    request.addfinalizer(smtp.stop)
+    password = network.folder / "north" / "keys" / "mail.password"
+    password.touch(0o600)
+    password.write_text("secret\n")
+    server = f'"localhost:{smtp.port}"\nca = "{certificate}"'
+
+    read(reader_of(network, "mail"), follow_settings(network, "mail.md", '"mail.north.example:587"', server))
+
+    assert [to for to, _ in smtp.take()] == ["it@north.example"]
 
 
 def test_every_guide_with_commands_is_typed() -> None:
