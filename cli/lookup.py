@@ -4,13 +4,12 @@ import re
 import shlex
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from typing import Literal
+from typing import Literal, NamedTuple
 
 import msgspec
 
-from caretrace.answers.consent import Provision
+from caretrace.answers.consent import Consent, Provision
 from caretrace.answers.members import Evidence
-from caretrace.answers.people import Recovery
 from caretrace.answers.trail import ActorNames, TrailLine
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, as_answer
@@ -135,41 +134,59 @@ HOSPITAL_ENDS_SINCE = 5
 """From this protocol version on, a hospital can end the rules of a former guardian."""
 
 
-def still_acting(session: Session, key: Key, did: bytes) -> Json | None:
-    """Return who may act for the owner of a DID, after any change of keys; None if the owner is not a patient.
+class _Rule(NamedTuple):
+    """A consent or an exclusion in force, with the command that ends it."""
+
+    rule: Consent
+    end_with: str
+
+    @property
+    def to(self) -> list[str]:
+        return grantees(self.rule.provision)
+
+    @property
+    def fields(self) -> Json:
+        rule = self.rule
+        return {rule.kind: rule.consent, "delegate": rule.delegate, "to": self.to, "end_with": self.end_with}
+
+
+def with_who_still_acts(session: Session, done: Answer, key: Key, did: bytes) -> Answer:
+    """Add to the answer about new keys who may still act for their owner, if that is a patient.
 
     ``key`` is the owner's key in the wallet, which the commands to end a right name.
 
     Raises:
         CareTraceError: the node is not reachable, or its answer is invalid.
     """
-    patient = encode_did(did)
-    person = person_of(session, patient)
+    person, signer = person_of(session, encode_did(did)), f"--as {shlex.quote(key.name)}"
     if person.kind != "patient":
-        return None
-    signer = f"--as {shlex.quote(key.name)}"
-    return {
-        "delegates": [
-            msgspec.to_builtins(each) | _ending(session, _end_delegation(session, key, each.delegate), signer)
-            for each in person.delegates or ()
-        ],
-        "recovery": _recovery(session, person.recovery or None, signer),
-        "consents": _granted_by_delegates(session, patient, signer),
-    }
+        return replace(done, fields=done.fields | {"still_acting": None})
+    chosen, delegates, recovery, rows = person.recovery, list[Json](), None, list[list[object]]()
+    # After a lost key, the new wallet knows nobody.
+    people = [*(each.delegate for each in person.delegates or ()), *(chosen.parties if chosen else ())]
+    shown = with_names(session, people).shown
+    for each in person.delegates or ():
+        command = _ending(session, _end_delegation(session, key, each.delegate), signer)
+        delegates.append(msgspec.to_builtins(each) | {"end_with": command})
+        rows.append([shown(each.delegate), f"act for you ({', '.join(each.scopes)}) until {each.until}", command])
+    if chosen:
+        # While a recovery is pending, the people cannot be changed.
+        verb = "object" if chosen.under_way else "set --party WHO --party WHO"
+        command = _ending(session, f"patient recover {verb}", signer)
+        recovery = msgspec.to_builtins(chosen) | {"end_with": command}
+        what = "finish a recovery of your key" if chosen.under_way else "recover your key, two of them together"
+        rows.append([list(map(shown, chosen.parties)), what, command])
+    granted = [each for each in _in_force(session, encode_did(did), signer) if each.rule.delegate]
+    acting = {"delegates": delegates, "recovery": recovery, "consents": [each.fields for each in granted]}
+    listed = table(["WHO", "MAY STILL", "TO END IT"], rows + _rows_of_consents(session, granted), "nobody")
+    done = replace(done, fields=done.fields | {"still_acting": acting})
+    return done.followed_by(f"\n\nNew keys do not end what others may do for you:\n{listed}")
 
 
-def _granted_by_delegates(session: Session, patient: str, signer: str) -> list[Json]:
-    """Return the consents in force that a patient's delegates have granted.
-
-    ``signer`` is the option that says who ends them, such as ``--as pia``.
-    """
-    return [each for each in _in_force(session, patient, signer) if each["delegate"]]
-
-
-def _in_force(session: Session, patient: str, signer: str, kind: _Kind = "consent") -> list[Json]:
+def _in_force(session: Session, patient: str, signer: str, kind: _Kind = "consent") -> list[_Rule]:
+    """Return a patient's consents or exclusions. ``signer`` says who ends them, such as ``--as pia``."""
     return [
-        {kind: each.consent, "delegate": each.delegate, "to": grantees(each.provision)}
-        | _ending(session, f"consent {_TO_END[kind]} {each.consent}", signer)
+        _Rule(each, _ending(session, f"consent {_TO_END[kind]} {each.consent}", signer))
         for each in ask(session, CONSENTS, OfPatient(patient))[0].consents
         if each.kind == kind and each.status in ("active", "pending")
     ]
@@ -189,13 +206,13 @@ def with_others_in_force(session: Session, ended: Answer, kind: _Kind, signer: s
         # It has ended, so an error here must not look as if it had not.
         return replace(ended, note=f"unknown whether another {kind} is about the same people: {error.message}")
     people = set(grantees(shown.provision))
-    same = [each for each in others if not people or not each["to"] or people & set(each["to"])]
-    told = replace(ended, fields=ended.fields | {_STILL[kind]: same})
+    same = [each for each in others if not people or not each.to or people & set(each.to)]
+    told = replace(ended, fields=ended.fields | {_STILL[kind]: [each.fields for each in same]})
     if same:
         columns = ["WHO", "MAY STILL" if kind == "consent" else "IS STILL EXCLUDED BY", "TO END IT"]
         listed = table(columns, _rows_of_consents(session, same, kind), "nobody")
         told = replace(told, text=f"{told.text}\n\nOTHER {kind.upper()}S FOR THE SAME PEOPLE STAY IN FORCE:\n{listed}")
-    if any(not is_did(name) for each in others for name in each["to"]):
+    if any(not is_did(name) for each in others for name in each.to):
         note = f"{kind}s for a whole hospital, a role or a care team may include them too: caretrace consent list"
         told = replace(told, note=note)
     if kind == "consent" and "share" in shown.provision.actions:
@@ -219,8 +236,8 @@ def with_what_stays(session: Session, ended: Answer, patient: str, delegate: str
     if "guardian" in ended.fields and session.status.protocol.version >= HOSPITAL_ENDS_SINCE:
         signer = "--as-hospital"
     for kind, (verb, column) in _LEFT.items():
-        left = [each for each in _in_force(session, patient, signer, kind) if each["delegate"] == delegate]
-        ended = replace(ended, fields=ended.fields | {_STILL[kind]: left})
+        left = [each for each in _in_force(session, patient, signer, kind) if each.rule.delegate == delegate]
+        ended = replace(ended, fields=ended.fields | {_STILL[kind]: [each.fields for each in left]})
         if left:
             listed = table(["WHO", column, "TO END IT"], _rows_of_consents(session, left, kind), "nobody")
             heading = f"What {session.wallet.shown(delegate)} has {verb} stays in force:"
@@ -228,14 +245,14 @@ def with_what_stays(session: Session, ended: Answer, patient: str, delegate: str
     return ended
 
 
-def _rows_of_consents(session: Session, consents: list[Json], kind: _Kind = "consent") -> list[list[object]]:
-    shown = with_names(session, (name for each in consents for name in each["to"])).shown
+def _rows_of_consents(session: Session, consents: list[_Rule], kind: _Kind = "consent") -> list[list[object]]:
+    shown = with_names(session, (name for each in consents for name in each.to)).shown
     use, verb = ("use ", "granted") if kind == "consent" else ("", "made")
     return [
         [
-            list(map(shown, each["to"])) or "everyone",
-            f"{use}{each[kind]}" + (f", which {shown(each['delegate'])} {verb}" if each["delegate"] else ""),
-            each["end_with"],
+            list(map(shown, each.to)) or "everyone",
+            f"{use}{each.rule.consent}" + (f", which {shown(each.rule.delegate)} {verb}" if each.rule.delegate else ""),
+            each.end_with,
         ]
         for each in consents
     ]
@@ -246,34 +263,6 @@ def _end_delegation(session: Session, key: Key, did: str) -> str:
     return f"patient end-delegation --patient {shlex.quote(key.name)} --to {shlex.quote(delegate)}"
 
 
-def _recovery(session: Session, chosen: Recovery | None, signer: str) -> Json | None:
-    if chosen is None:
-        return None
-    # While a recovery is pending, the people cannot be changed.
-    ending = "patient recover object" if chosen.under_way else "patient recover set --party WHO --party WHO"
-    return dict(msgspec.to_builtins(chosen)) | _ending(session, ending, signer)
-
-
-def _ending(session: Session, command: str, signer: str) -> Json:
+def _ending(session: Session, command: str, signer: str) -> str:
     """Return the command that ends a right, with the user's options for node and wallet."""
-    return {"end_with": " ".join(["caretrace", command, signer, *session.locator.options])}
-
-
-def show_acting(session: Session, acting: Json | None) -> str:
-    """Return text that tells a patient who may still act for them; empty if ``acting`` is None."""
-    if acting is None:
-        return ""
-    recovery = acting["recovery"]
-    parties = recovery["parties"] if recovery else []
-    # After a lost key, the new wallet knows nobody.
-    shown = with_names(session, [*(each["delegate"] for each in acting["delegates"]), *parties]).shown
-    rows: list[list[object]] = [
-        [shown(each["delegate"]), f"act for you ({', '.join(each['scopes'])}) until {each['until']}", each["end_with"]]
-        for each in acting["delegates"]
-    ]
-    if recovery:
-        what = "finish a recovery of your key" if recovery["under_way"] else "recover your key, two of them together"
-        rows.append([list(map(shown, parties)), what, recovery["end_with"]])
-    rows += _rows_of_consents(session, acting["consents"])
-    listed = table(["WHO", "MAY STILL", "TO END IT"], rows, "nobody")
-    return f"\n\nNew keys do not end what others may do for you:\n{listed}"
+    return " ".join(["caretrace", command, signer, *session.locator.options])

@@ -283,7 +283,9 @@ def decide_check(session: Session, answer: Json, question: dict[str, str]) -> tu
     if takes_part is None and checked.decision != "permit":
         note = f"This is refused unless the patient's sealed rule permits the study. The node of {sealed.member} knows."
         return fields | {"decided_by": sealed.member}, note
-    return (msgspec.to_builtins(sealed.if_participant) | {"height": fields.get("height")} if takes_part else fields), ""
+    return (
+        msgspec.to_builtins(sealed.if_participant) | {"height": checked.height or None} if takes_part else fields
+    ), ""
 
 
 def _takes_part(session: Session, patient: str, question: dict[str, str]) -> bool | None:

@@ -11,7 +11,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from email import message_from_bytes, policy
 from functools import partial
@@ -19,10 +19,13 @@ from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 from click.core import ParameterSource
 
+from caretrace.answers.members import Evidence, EvidencePage
+from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, usage_error
-from caretrace.client.http import Json, Node, part_of
+from caretrace.client.http import Node
 from caretrace.client.locator import TESTNET_FILE
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
@@ -445,12 +448,10 @@ def _relay(cluster: Cluster) -> dict[str, Any] | None:
 
 
 def _describe(place: NodePlace) -> dict[str, Any]:
-    known: dict[str, Any] = {}
+    known = None
     if place.pid is not None:
-        try:
-            known = Node(place.name, place.socket, 2.0).get("/v1/status", Json)
-        except CareTraceError:
-            known = {}
+        with suppress(CareTraceError):  # A node that does not answer is shown as not ready.
+            known = Node(place.name, place.socket, 2.0).get("/v1/status", Status)
     return {
         "name": place.name,
         "pid": place.pid,
@@ -460,9 +461,9 @@ def _describe(place: NodePlace) -> dict[str, Any]:
         "web": place.web,
         "p2p": place.p2p,
         "running": place.pid is not None,
-        "ready": bool(known.get("ready", False)),
-        "height": known.get("height"),
-        "state_root": known.get("state_root"),
+        "ready": bool(known and known.ready),
+        "height": known.height if known else None,
+        "state_root": known.state_root if known else None,
     }
 
 
@@ -683,23 +684,23 @@ def cheat(name: str, folder: Path) -> Answer:
     """
     cluster = load_cluster(folder)
     place, witness = cluster.place(name), _witness(cluster, name)
-    voting = part_of(witness.get("/v1/status", Json), "quorum", dict[str, int])
-    if voting["have"] <= voting["need"]:
+    voting = witness.get("/v1/status", Status).quorum
+    if voting.have <= voting.need:
         hint = "make a new network: caretrace testnet clean, then caretrace testnet up"
-        raise ClusterError(f"{voting['have']} members vote, and without {name} they are too few", hint=hint)
-    known = {each.get("evidence") for each in _evidence(witness, name)}
+        raise ClusterError(f"{voting.have} members vote, and without {name} they are too few", hint=hint)
+    known = {each.evidence for each in _evidence(witness, name)}
     stop_node(place)
     # Imported late: it loads libp2p.
     from testnet.dishonesty import vote_twice
 
-    new: list[Json] = []
+    new: list[Evidence] = []
     for _ in range(_ATTEMPTS):  # On a busy network the height may be decided before the votes arrive.
-        status = witness.get("/v1/status", Json)
-        vote_twice(place.home, status["epoch"], status["view"], status["height"] + 1)
+        status = witness.get("/v1/status", Status)
+        vote_twice(place.home, status.epoch, status.view, status.height + 1)
         deadline = time.monotonic() + _REPORTED_S
         while not new and time.monotonic() < deadline:
             time.sleep(0.2)
-            new = [each for each in _evidence(witness, name) if each.get("evidence") not in known]
+            new = [each for each in _evidence(witness, name) if each.evidence not in known]
         if new:
             break
     _restart(place, why_not_up)
@@ -707,12 +708,12 @@ def cheat(name: str, folder: Path) -> Answer:
         raise ClusterError(f"nobody reported {name} within {_ATTEMPTS * _REPORTED_S:.0f} s")
     proof = new[0]
     text = (
-        f"{name} signed two different votes for block {proof['height']}.\n"
-        f"{proof['reporter']} noticed, and the ledger has the proof: {proof['evidence']}\n"
-        f"Anyone can check it: caretrace evidence show {proof['evidence'][:12]} --node {witness.name}\n"
+        f"{name} signed two different votes for block {proof.height}.\n"
+        f"{proof.reporter} noticed, and the ledger has the proof: {proof.evidence}\n"
+        f"Anyone can check it: caretrace evidence show {proof.evidence[:12]} --node {witness.name}\n"
         f"The members can now decide to suspend {name}. Its node does not vote until it has a new key."
     )
-    return Answer({"name": name, **proof}, text)
+    return Answer({"name": name, **msgspec.to_builtins(proof)}, text)
 
 
 def _witness(cluster: Cluster, name: str) -> Node:
@@ -724,9 +725,9 @@ def _witness(cluster: Cluster, name: str) -> Node:
     return Node(others[0].name, others[0].socket, 20.0)
 
 
-def _evidence(witness: Node, member: str) -> list[Json]:
-    listed = part_of(witness.get("/v1/evidence", Json), "evidence", list[Json])
-    return [each for each in listed if each.get("member") == member]
+def _evidence(witness: Node, member: str) -> list[Evidence]:
+    listed = witness.get("/v1/evidence", EvidencePage).evidence
+    return [each for each in listed if each.member == member]
 
 
 def _restart(place: NodePlace, why_not: Callable[[NodePlace], str]) -> None:

@@ -112,6 +112,11 @@ class Status(Struct, kw_only=True):
     recovery: Omittable[Reopening] = UNSET
     zone: Omittable[str] = UNSET
 
+    @property
+    def protocol_version(self) -> int:
+        """The protocol version in force. Nodes of 0.1.0 do not name it."""
+        return self.protocol.version if self.protocol else 0
+
 
 class Liveness(Struct, kw_only=True):
     """The process answers."""

@@ -15,9 +15,10 @@ from tempfile import TemporaryFile
 from typing import IO, TypeVar
 from urllib.parse import quote
 
+from caretrace.answers.record import CopyProgress
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.feedback import MIB, Meter
-from caretrace.client.http import Json, Node, part_of
+from caretrace.client.http import Json, Node, as_answer
 
 T = TypeVar("T")
 _PAUSE_S = 0.5
@@ -89,14 +90,17 @@ def fetch_copy(node: Node, record: str, patience_s: float, *, anew: bool = False
         CareTraceError: as for ``fetch``.
     """
     path, said = f"/v1/records/{quote(record)}/copy{'?anew=true' * anew}", Json()
+    fetched = 0
 
     def go_on(progress: Meter) -> bool:
+        nonlocal fetched
         said.update(node.post(path, {}, Json))
-        have, size_bytes = part_of(said, "fetched", int), part_of(said, "bytes", int)
-        progress.tell(have // MIB, size_bytes // MIB)
-        return have == size_bytes
+        copy = as_answer(said, CopyProgress)
+        fetched = copy.fetched
+        progress.tell(fetched // MIB, copy.bytes // MIB)
+        return fetched == copy.bytes
 
-    _until_whole(node, go_on, lambda: said.get("fetched", 0), patience_s, unit)
+    _until_whole(node, go_on, lambda: fetched, patience_s, unit)
     return said
 
 

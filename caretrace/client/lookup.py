@@ -9,11 +9,12 @@ from urllib.parse import quote
 
 import msgspec
 
-from caretrace.answers.ledger import Matches
+from caretrace.answers.ledger import Matches, StateValue
 from caretrace.answers.members import Member
 from caretrace.answers.people import Person
+from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
-from caretrace.client.http import Hex, Json, as_answer, part_of
+from caretrace.client.http import Json, as_answer, from_hex, part_of
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
@@ -158,6 +159,11 @@ def _path_and_query(template: str, question: msgspec.Struct) -> tuple[str, Json]
     return path, {name: str(value).lower() if isinstance(value, bool) else value for name, value in given.items()}
 
 
+def status_of(session: Session) -> Status:
+    """Return the node's status as it is now."""
+    return session.node.get("/v1/status", Status)
+
+
 def person_of(session: Session, did: str, *, only_keys: bool = False) -> Person:
     """Return what the node shows of a patient or a practitioner."""
     return ask(session, PERSON, PersonQuestion(did, only_keys))[0]
@@ -192,17 +198,6 @@ def fetch_all(session: Session, path: str, name: str, cursor: str = "before", **
     return fields | {name: entries}
 
 
-class _StateAnswer(msgspec.Struct):
-    """A node's answer about one key of its state; all fields except the first are encoded."""
-
-    height: int
-    value: Hex | None
-    proof: Hex
-    header: Hex
-    result: Hex
-    certificate: Hex | None
-
-
 def fetch_state_receipt(session: Session, key: bytes) -> tuple[bytes, StateProven]:
     """Return the receipt of an entry after the newest block, and what it proves.
 
@@ -210,7 +205,7 @@ def fetch_state_receipt(session: Session, key: bytes) -> tuple[bytes, StateProve
         CareTraceError: no block is committed yet, or the node gives no proof.
         ReceiptError: the proof does not verify.
     """
-    said = session.node.get(f"/v1/state/{key.hex()}", _StateAnswer, proof="true")
+    said = session.node.get(f"/v1/state/{key.hex()}", StateValue, proof="true")
     if said.certificate is None:
         raise CareTraceError("ledger.empty", "the network has not committed a block yet")
     try:
@@ -218,11 +213,11 @@ def fetch_state_receipt(session: Session, key: bytes) -> tuple[bytes, StateProve
             StateReceipt(
                 version=STATE_RECEIPT_VERSION,
                 key=key,
-                value=None if said.value is None else bytes.fromhex(said.value),
-                proof=STATE_PROOF.decode(bytes.fromhex(said.proof)),
-                result=RESULT.decode(bytes.fromhex(said.result)),
-                header=HEADER.decode(bytes.fromhex(said.header)),
-                certificate=CERTIFICATE.decode(bytes.fromhex(said.certificate)),
+                value=None if said.value is None else from_hex(said.value),
+                proof=STATE_PROOF.decode(from_hex(said.proof or "")),
+                result=RESULT.decode(from_hex(said.result or "")),
+                header=HEADER.decode(from_hex(said.header or "")),
+                certificate=CERTIFICATE.decode(from_hex(said.certificate or "")),
             )
         )
     except DecodeError as error:

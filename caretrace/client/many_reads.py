@@ -20,16 +20,16 @@ from caretrace.answers.consent import ReadsCheck
 from caretrace.answers.record import Record
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.fetching import asked_again, ciphertext_file, fetch_ciphertext
-from caretrace.client.http import Hex, as_answer, part_of
+from caretrace.client.http import from_hex
 from caretrace.client.lookup import ask, find_id
 from caretrace.client.provisions import purpose
 from caretrace.client.reading import (
     ContentDigest,
-    CreatedBy,
     Reading,
     ReadRequest,
     Writable,
     commitment_of,
+    creating_transaction,
     decrypt_to,
     open_key,
     read_record,
@@ -206,9 +206,8 @@ class ManyReads:
         from caretrace.keys.encryption import commitment_key
 
         session, out = self._session, self._place(read.record)
-        named = as_answer({"transaction": read.registered}, CreatedBy)
-        commitment = commitment_of(session, named.transaction_of(read.record), read.record)
-        sealed = bytes.fromhex(part_of({"sealed_key": read.sealed_key}, "sealed_key", Hex))
+        commitment = commitment_of(session, creating_transaction(read.registered, read.record), read.record)
+        sealed = from_hex(read.sealed_key)
         data_key = open_key(session, sealing_secret, sealed, permit, commitment, self._key)
         if read.content is not None:
             done = decrypt_to(session.feedback, BytesIO(read.content), data_key, commitment, out)

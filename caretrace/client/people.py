@@ -3,27 +3,15 @@
 import time
 from dataclasses import dataclass
 
-import msgspec
-
+from caretrace.answers.people import PatientLink, PatientLinks
 from caretrace.client.errors import usage_error
-from caretrace.client.http import Hex
+from caretrace.client.http import from_hex
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.client.writing import Call
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.protocol.people import EnrolPractitioner, PatientRegistered, PractitionerEnrolled, RegisterPatient
-
-
-class _Link(msgspec.Struct):
-    link: str
-    time: str
-    sealed: list[Hex]
-    other: str | None = None
-
-
-class _Links(msgspec.Struct):
-    links: list[_Link]
 
 
 def linked_dids(session: Session, did: str) -> dict[str, str | None]:
@@ -34,18 +22,18 @@ def linked_dids(session: Session, did: str) -> dict[str, str | None]:
     who, keys = session.caller or did, session.wallet.keys()
     if any(encode_did(key.did) == who for key in keys):
         return {each.link: other if other == each.other else None for each, other in opened_links(session, did, who)}
-    return {each.link: each.other for each in session.node.get("/v1/links", _Links, patient=did).links}
+    return {each.link: each.other for each in session.node.get("/v1/links", PatientLinks, patient=did).links}
 
 
-def opened_links(session: Session, did: str, who: str) -> list[tuple[_Link, str | None]]:
+def opened_links(session: Session, did: str, who: str) -> list[tuple[PatientLink, str | None]]:
     """Return a patient's links, each with the other DID if the key of ``who`` opens it."""
     from caretrace.keys.encryption import read_link
 
-    standing = session.node.get("/v1/links", _Links, patient=did).links
+    standing = session.node.get("/v1/links", PatientLinks, patient=did).links
     secrets = [session.open(session.key(who))["sealing"]] if standing else []
     chain_id, opened = session.genesis.chain_id, []
     for each in standing:
-        found = read_link(secrets, [bytes.fromhex(sealed) for sealed in each.sealed], chain_id, parse_did(did))
+        found = read_link(secrets, [from_hex(sealed) for sealed in each.sealed], chain_id, parse_did(did))
         opened.append((each, encode_did(found[0]) if found else None))
     return opened
 

@@ -7,8 +7,8 @@ from typing import NamedTuple
 import msgspec
 
 from caretrace.answers.gaps import EhrCopy, RecordGap
-from caretrace.answers.record import Record
-from caretrace.client.http import Json, part_of
+from caretrace.answers.record import Record, RecordPage
+from caretrace.client.http import Json, as_page
 from caretrace.client.lookup import fetch_all
 from caretrace.client.session import Session
 
@@ -66,8 +66,8 @@ def will_pass(gaps: Iterable[RecordGap]) -> bool:
 def list_records(session: Session, patient: str, **query: object) -> Listing:
     """Return all records of a DID. ``query`` has more arguments of the route."""
     fields = fetch_all(session, "/v1/records", "records", "before", patient=patient, **query)
-    copies = part_of(fields, "ehr_copies", list[EhrCopy]) if fields.get("ehr_copies") else []
-    return Listing(part_of(fields, "records", list[Json]), _gaps_in(fields), copies, bool(fields.get("withheld")))
+    page, records = as_page(fields, RecordPage, "records")
+    return Listing(records, page.incomplete or [], page.ehr_copies or [], bool(page.withheld))
 
 
 def wait_for_ehrs(session: Session, patient: str, **query: object) -> list[RecordGap]:
@@ -76,7 +76,7 @@ def wait_for_ehrs(session: Session, patient: str, **query: object) -> list[Recor
     The waiting ends if no further type arrives within the session's timeout.
     """
     asked = {"patient": patient, "limit": 1, **query}
-    gaps, seen = _gaps_in(session.node.get("/v1/records", Json, export="true", **asked)), set[bytes]()
+    gaps, seen = _gaps(session, export="true", **asked), set[bytes]()
     deadline = time.monotonic()
     while arriving := [(each.member, each.types) for each in gaps if each.cause in _ARRIVING]:
         if (state := msgspec.json.encode(arriving)) not in seen:
@@ -87,9 +87,9 @@ def wait_for_ehrs(session: Session, patient: str, **query: object) -> list[Recor
         elif time.monotonic() > deadline:
             break
         time.sleep(POLL_S)
-        gaps = _gaps_in(session.node.get("/v1/records", Json, **asked))
+        gaps = _gaps(session, **asked)
     return gaps
 
 
-def _gaps_in(fields: Json) -> list[RecordGap]:
-    return part_of(fields, "incomplete", list[RecordGap]) if fields.get("incomplete") else []
+def _gaps(session: Session, **query: object) -> list[RecordGap]:
+    return session.node.get("/v1/records", RecordPage, **query).incomplete or []

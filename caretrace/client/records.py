@@ -5,10 +5,8 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import IO, TypeVar
 
-import msgspec
-
+from caretrace.answers.record import FiledRecord
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Hex
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.protocol.ids import IdKind
@@ -17,25 +15,7 @@ from caretrace.protocol.record import RecordAmended, RecordRegistered
 T = TypeVar("T")
 
 
-class Deposited(msgspec.Struct):
-    """The node's answer to a new content; without ``transaction``, the member already has this content.
-
-    ``amends`` is the record of an earlier version of the same resource, which this one corrects. ``guesses`` say what
-    the node has guessed about it; nodes of earlier releases leave them out.
-    """
-
-    record: str
-    transaction: Hex = ""
-    amends: str | None = None
-    guesses: list[str] = []
-
-    @property
-    def notes(self) -> list[str]:
-        """What the node has guessed about it, for people."""
-        return [f"guessed: {guess}" for guess in self.guesses]
-
-
-def upload(session: Session, file: IO[bytes], query: Mapping[str, object]) -> Deposited:
+def upload(session: Session, file: IO[bytes], query: Mapping[str, object]) -> FiledRecord:
     """Send a file's content to the node, with its description.
 
     Raises:
@@ -43,7 +23,7 @@ def upload(session: Session, file: IO[bytes], query: Mapping[str, object]) -> De
     """
     size_bytes = file.seek(0, os.SEEK_END)
     file.seek(0)
-    return session.node.upload("/v1/records", file, size_bytes, Deposited, **query)
+    return session.node.upload("/v1/records", file, size_bytes, FiledRecord, **query)
 
 
 def deposit(
@@ -54,7 +34,7 @@ def deposit(
     labels: Sequence[str],
     days: str | None,
     **more: object,
-) -> Deposited:
+) -> FiledRecord:
     """Send a file's content as a new record of a patient.
 
     ``days`` is one day (YYYY-MM-DD), or the first and the last with a slash between them.
@@ -77,7 +57,7 @@ class NewRecord:
     receipt: Receipt
 
 
-def registered(receipt: Receipt, deposited: Deposited) -> NewRecord:
+def registered(receipt: Receipt, deposited: FiledRecord) -> NewRecord:
     """Return the record that a receipt registers.
 
     Raises:
@@ -85,7 +65,7 @@ def registered(receipt: Receipt, deposited: Deposited) -> NewRecord:
     """
     made = {event.record for event in receipt.events_of(RecordRegistered)}
     made |= {event.record for event in receipt.events_of(RecordAmended)}
-    if {IdKind.RECORD.id(record) for record in made} != {deposited.record}:
+    if not deposited.record or {IdKind.RECORD.id(record) for record in made} != {deposited.record}:
         detail = f"the node answered for another record, {deposited.record}"
         raise CareTraceError("node.bad_answer", detail, exit_code=Exit.UNVERIFIED)
     return NewRecord(deposited.record, tuple(deposited.guesses), receipt)

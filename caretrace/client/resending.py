@@ -9,11 +9,11 @@ from collections.abc import Callable, Container, Sequence
 from contextlib import suppress
 from typing import Any, Literal
 
-import msgspec
 from msgspec.structs import replace
 
+from caretrace.answers.consent import Consent
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.http import Json
+from caretrace.client.lookup import status_of
 from caretrace.client.outbox import KeptCall, Outbox
 from caretrace.client.receipts import fetch_receipt
 from caretrace.client.sending import LIFETIME_S, naming, send, sign
@@ -35,11 +35,6 @@ from caretrace.protocol.transaction import LASTING_S, decode_transaction, derive
 _BLOCK_WAIT_S = 5.0
 _UNKNOWN_HERE = ("tx.not_found", "tx.not_committed", "tx.expired", "history.incomplete")
 _EXPIRED = "it has expired"
-
-
-class _Head(msgspec.Struct):
-    time_ms: int = 0
-    ready: bool = False
 
 
 def is_refused(error: CareTraceError) -> bool:
@@ -104,7 +99,7 @@ class Resending:
 
     def is_ready(self) -> bool:
         """Return whether the node expects blocks, so that waiting makes sense."""
-        return self._head().ready
+        return status_of(self._session).ready
 
     def still_counts(self, kept: KeptCall) -> bool:
         """Return whether a call that is done still has its effect, and a receipt that answers its repetition.
@@ -148,13 +143,13 @@ class Resending:
         An idle network makes no blocks. With ``makes_block``, the signer revokes a consent that does not exist: the
         ledger refuses that in a new block.
         """
-        head, not_after_s = self._head(), kept.transaction.body.not_after_s
+        head, not_after_s = status_of(self._session), kept.transaction.body.not_after_s
         if head.time_ms // 1000 <= not_after_s and head.ready and makes_block and (key := self._opened_key(kept)):
             envelope = sign(self._session, key, Revoke(bytes(32)), sponsored=False, lifetime_s=LIFETIME_S)
             nothing = decode_transaction(envelope)
             send(self._session, nothing.body_bytes, nothing.signatures)
             self._proven(nothing.id.hex(), _BLOCK_WAIT_S)
-            head = self._head()
+            head = status_of(self._session)
         return head.time_ms // 1000 > not_after_s
 
     def _sign_again(self, kept: KeptCall, lifetime_s: int | None = None, call: Value | None = None) -> KeptCall:
@@ -190,9 +185,6 @@ class Resending:
         key = self._key(kept) if is_lasting(kept.call) else None
         return key is not None and key.signing_key != kept.transaction.body.signers[0]
 
-    def _head(self) -> _Head:
-        return self._session.node.get("/v1/status", _Head)
-
     def _proven(self, transaction: str, wait_s: float = 0) -> Proven | None:
         """Return the verified receipt of a transaction; None if this node knows of none."""
         with naming(transaction):
@@ -208,7 +200,7 @@ class Resending:
         """Return the status of the consent or exclusion that a call makes; empty if there is none."""
         try:
             made = _made_by(kept)
-            return str(self._session.node.get(f"/v1/consents/{made}", Json).get("status")) if made else ""
+            return self._session.node.get(f"/v1/consents/{made}", Consent).status if made else ""
         except CareTraceError as error:
             if error.code != "consent.not_found":
                 raise

@@ -14,10 +14,11 @@ from pathlib import Path
 
 import msgspec
 
-from caretrace.answers.ledger import MemberSignature
+from caretrace.answers.ledger import MemberSignature, Submission
+from caretrace.answers.status import ProtocolVersions, Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, from_hex
-from caretrace.client.lookup import current_members, person_of
+from caretrace.client.lookup import current_members, person_of, status_of
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did
@@ -46,10 +47,6 @@ from caretrace.protocol.versions import how_to_support, supported_version
 
 # Long enough for a slow network, and short enough that no grant is committed hours after its user gave up.
 LIFETIME_S = 600
-
-
-class _Acceptance(msgspec.Struct):
-    transactions: list[str]
 
 
 def sign(session: Session, key: Key | None, call: Value, *, sponsored: bool, lifetime_s: int | None = None) -> bytes:
@@ -117,7 +114,7 @@ def send(session: Session, body: bytes, signatures: Sequence[bytes]) -> None:
     with naming(transaction):
         session.require_node()
         envelopes = [encode_envelope(body, signatures)]
-        accepted = session.node.post_msgpack("/v1/transactions", envelopes, _Acceptance).transactions
+        accepted = session.node.post_msgpack("/v1/transactions", envelopes, Submission).transactions
     if accepted != [transaction]:
         raise CareTraceError("node.bad_answer", "the node accepted another transaction than the one that was sent")
 
@@ -147,38 +144,14 @@ def naming(transaction: str) -> Iterator[None]:
 # --- Calls that require a later protocol version ----------------------------------------------------------------------
 
 
-class _AcceptedVersions(msgspec.Struct, frozen=True):
-    version: int
-    at: str
-    at_ms: int
-    member: str
-
-
-class _Protocol(msgspec.Struct, frozen=True):
-    version: int
-    newest: int
-    upgrade: _AcceptedVersions | None = None
-
-
-class _Peer(msgspec.Struct):
-    name: str
-    newest_protocol: int | None = None
-    release: str | None = None
-
-    def supports(self, version: int) -> bool:
-        return supported_version(self.release or "", self.newest_protocol or 0) >= version
-
-
-class Programs(msgspec.Struct):
+class Programs:
     """What a node knows of the programs in the network: its own, and those of its peers."""
 
-    name: str
-    peers: list[_Peer]
-    protocol: _Protocol = _Protocol(0, 0)
-    release: str | None = None
-    """None if the node runs 0.1.0, which does not know upgrades."""
-    older_programs: int = 0
-    """How many programs wrote through this node in the last 30 days, and would be refused by the next version."""
+    def __init__(self, status: Status) -> None:
+        """Read a node's status. Without a ``release`` it runs 0.1.0, which does not know upgrades."""
+        self.name, self.peers, self.release = status.name, status.peers, status.release or None
+        self.protocol = status.protocol or ProtocolVersions(version=0, newest=0)
+        self.older_programs = status.older_programs or 0
 
     def supports(self, version: int) -> bool:
         """Say whether the node itself supports a protocol version."""
@@ -193,7 +166,7 @@ class Programs(msgspec.Struct):
         in_force, accepted = self.protocol.version, self.protocol.upgrade
         if in_force >= version:
             return
-        if accepted is not None and accepted.version == version:
+        if accepted and accepted.version == version:
             begins, hint = f"begins at {accepted.at}", "try again then"
         else:
             begins = "the members have not scheduled yet"
@@ -210,7 +183,7 @@ def require_protocol(session: Session, version: int) -> None:
     Raises:
         CareTraceError: as for ``Programs.require``.
     """
-    session.node.get("/v1/status", Programs).require(version)
+    Programs(status_of(session)).require(version)
 
 
 # --- Calls with a sealed text -----------------------------------------------------------------------------------------

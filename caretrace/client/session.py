@@ -11,9 +11,12 @@ from urllib.parse import quote
 
 import msgspec
 
+from caretrace.answers.members import Member
+from caretrace.answers.people import Person
+from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.feedback import Feedback
-from caretrace.client.http import Address, DistantNode, Hex, Json, Node, View
+from caretrace.client.http import Address, DistantNode, Hex, Json, Node, View, from_hex
 from caretrace.client.locator import Locator
 from caretrace.client.outbox import KeptCall
 from caretrace.client.wallet import Key, PassphraseSource, Wallet, next_file, require_person
@@ -33,7 +36,7 @@ class Protocol(msgspec.Struct):
 
 
 class NodeStatus(msgspec.Struct, kw_only=True):
-    """The part of a node's status that commands need; ``caretrace status`` shows more."""
+    """The part of a node's status that signing needs. The wallet keeps it for times when the node is away."""
 
     member: str
     chain_id: Hex
@@ -44,14 +47,10 @@ class NodeStatus(msgspec.Struct, kw_only=True):
     zone: str = ""
 
 
-class Person(msgspec.Struct):
-    """The part of the ledger's data about a DID that commands need."""
+class _Sponsor(msgspec.Struct):
+    """What the wallet keeps about a DID."""
 
     member: str
-
-
-class _Member(msgspec.Struct):
-    successor: str | None = None
 
 
 class Session:
@@ -156,12 +155,27 @@ class Session:
     @cached_property
     def status(self) -> NodeStatus:
         """The node's member, network and protocol version."""
-        return self._ask_or_recall("/v1/status", NodeStatus, f"status of {self.node.name}")
+        return self._ask_or_recall(self._ask_status, NodeStatus, f"status of {self.node.name}")
 
-    def _ask_or_recall(self, path: str, form: type[T], subject: str, **query: str) -> T:
+    def _ask_status(self) -> NodeStatus:
+        found = self.node.get("/v1/status", Status)
+        return NodeStatus(
+            member=found.member,
+            chain_id=from_hex(found.chain_id).hex(),
+            engine=found.engine,
+            epoch=found.epoch,
+            service_key=from_hex(found.service_key).hex(),
+            protocol=Protocol(found.protocol_version),
+            zone=found.zone or "",
+        )
+
+    def _ask_sponsor(self, did: str) -> _Sponsor:
+        return _Sponsor(self.node.get(f"/v1/people/{quote(did)}", Person, keys="true").member)
+
+    def _ask_or_recall(self, ask: Callable[[], T], form: type[T], subject: str) -> T:
         try:
             self.require_node()
-            return self.node.get(path, form, **query)
+            return ask()
         except CareTraceError as error:
             if self.signs_offline and self.note_unreachable(error):
                 with suppress(msgspec.DecodeError, UnicodeDecodeError):
@@ -171,7 +185,7 @@ class Session:
     def remember(self, signer: str, payer: str) -> None:
         """Let the wallet remember what it needs to sign for a person while this node is not reachable."""
         self.wallet.remember(f"status of {self.node.name}", msgspec.json.encode(self.status))
-        self.wallet.remember(signer, msgspec.json.encode(Person(payer)))
+        self.wallet.remember(signer, msgspec.json.encode(_Sponsor(payer)))
 
     def note_unreachable(self, error: CareTraceError) -> bool:
         """Return whether an error says that the node is not reachable. Then the command does not wait for it again."""
@@ -303,7 +317,7 @@ class Session:
     def present_name(self, member: str) -> str:
         """Return the member that does this member's work now: itself, or its last successor."""
         while member != self.status.member and self.status.protocol.version >= 3:
-            successor = self.node.get(f"/v1/members/{quote(member, safe='')}", _Member).successor
+            successor = self.node.get(f"/v1/members/{quote(member, safe='')}", Member).successor
             if successor is None:
                 break
             member = successor
@@ -317,7 +331,7 @@ class Session:
         """
         # Cached, because an import asks for each entry.
         if did not in self._sponsors:
-            self._sponsors[did] = self._ask_or_recall(f"/v1/people/{quote(did)}", Person, did, keys="true").member
+            self._sponsors[did] = self._ask_or_recall(lambda: self._ask_sponsor(did), _Sponsor, did).member
         return self._sponsors[did]
 
     def note_member(self, did: str, member: str) -> None:

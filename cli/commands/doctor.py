@@ -19,7 +19,6 @@ from typing import Literal
 from urllib.parse import urlsplit
 
 import click
-import msgspec
 
 from caretrace.answers.status import Peer, ProtocolVersions, Status
 from caretrace.client.errors import CareTraceError, Exit
@@ -39,7 +38,7 @@ from cli.running import check_membership, last_ending
 from cli.session import home_of_node
 from cli.summary import Mark, counted
 from node.access_log.intake import SOURCES
-from node.access_log.lines import GAP_CAUSES, SourceState
+from node.access_log.lines import GAP_CAUSES, Sources, SourceState
 from node.config import (
     ENVIRONMENT_PREFIX,
     BucketSettings,
@@ -495,10 +494,6 @@ _HOUR_MS = 3_600_000
 _GAPS_SHOWN = 3
 
 
-class _Sources(msgspec.Struct):
-    sources: list[SourceState]
-
-
 Check = tuple[Literal["good", "doubtful", "bad"], str, str]
 """A state, what was found, and what to try."""
 
@@ -507,7 +502,7 @@ def silent_sources(session: Session) -> Iterator[Check]:
     """Check that the sources in the settings still deliver, and that the node takes their events."""
     config = load_config(home_of_node(session), os.environ)
     try:
-        states = session.node.get(SOURCES, _Sources).sources
+        states = session.node.get(SOURCES, Sources).sources
     except CareTraceError as error:
         if error.code != "http.no_such_path":  # The node still runs an earlier release.
             yield "bad", str(error), "see the node's log, and docs/operating/repair.md"

@@ -21,7 +21,7 @@ from caretrace.protocol.people import (
 )
 from cli.command import Answer, Noun
 from cli.layout import facts, table
-from cli.lookup import show_acting, still_acting
+from cli.lookup import with_who_still_acts
 from cli.options import FILE, keeping, new_passphrase, signing
 from cli.passphrases import Passphrases
 from cli.summary import counted
@@ -195,7 +195,6 @@ def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> Answ
     fresh = _fresh_keys(key, passphrase)
     told = _have_named(session, key, fresh, secrets, passphrase)
     # Requests to a node over the network are signed with the new keys, which are still in their own file.
-    acting = still_acting(session, key, key.did)
     _take_place(key, fresh)
     fields = {
         "name": key.name,
@@ -205,9 +204,9 @@ def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> Answ
         "retired": str(_retired_file(key)),
         **told,
     }
-    done = Answer(fields | {"still_acting": acting}, facts(fields.items()))
+    done = Answer(fields, facts(fields.items()))
     said = done.said(f"{key.name} has new keys, and the same DID.", f"the old ones: {_retired_file(key)}")
-    return said.followed_by(show_acting(session, acting))
+    return with_who_still_acts(session, said, key, key.did)
 
 
 def _fresh_keys(key: Key, passphrase: bytes | None) -> KeyFile:
@@ -276,6 +275,5 @@ def give_key(session: Session, key: Key, did: bytes, finish: Callable[[], Json])
         named.unlink(missing_ok=True)
         os.replace(create_key_file(named, key.file.kind, secrets, passphrase, inception=did).path, key.file.path)
     fields = {"name": key.name, "did": encode_did(did), "signing_key": key.signing_key.hex(), **told}
-    acting = still_acting(session, key, did)
-    done = Answer(fields | {"still_acting": acting}, facts(fields.items()))
-    return done.said(f"{key.name} is now the patient's key.", encode_did(did)).followed_by(show_acting(session, acting))
+    done = Answer(fields, facts(fields.items()))
+    return with_who_still_acts(session, done.said(f"{key.name} is now the patient's key.", encode_did(did)), key, did)

@@ -99,11 +99,11 @@ def line_proof(session: Session, who: str, line: str, out: Path | None) -> Answe
     the patient's hospital number, and no other line.
     """
     # Imported late: no other kind of receipt needs the access log.
-    from cli.own_log import AccessHistory
+    from cli.own_log import AccessHistory, id_of, look_in
 
     looks = AccessHistory(session, find_did(session, who), may_prompt=True)
     entries = looks.fetch({}, (), with_linked=False).entries
-    found = {(each["member"], each["line"]) for each in entries if each["line"].startswith(line)}
+    found = {(each.member, id_of(each)) for each in map(look_in, entries) if id_of(each).startswith(line)}
     if len(found) != 1:
         hint = f"caretrace audit patient {who} --looks --unfold shows the ids"
         code, exit_code = ("id.ambiguous", Exit.USAGE) if found else ("log.not_found", Exit.NOT_FOUND)

@@ -10,8 +10,9 @@ from datetime import datetime
 
 from caretrace.answers.members import Proposal, ProposalPage
 from caretrace.client.errors import CareTraceError, Exit
+from caretrace.client.lookup import status_of
 from caretrace.client.sending import make_body, send
-from caretrace.client.session import NodeStatus, Session
+from caretrace.client.session import Session
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import Propose, Upgrade, VoteOn
@@ -89,7 +90,7 @@ def _await_version(session: Session, me: Newcomer, accepted: Proposal, version: 
         # An idle network would make its next block only after minutes. A second vote changes nothing.
         _send(session, me, VoteOn(IdKind.PROPOSAL.parse(accepted.proposal), True))
     deadline = time.monotonic() + _PATIENCE_S
-    while session.node.get("/v1/status", NodeStatus).protocol.version < version:
+    while status_of(session).protocol_version < version:
         if time.monotonic() > deadline:
             raise CareTraceError("founding.no_upgrade", "it was accepted, and begins with the next block")
         time.sleep(_LOOK_S)

@@ -128,6 +128,13 @@ class SourceState(msgspec.Struct, frozen=True, kw_only=True):
     gaps: tuple[Gap, ...] = ()
 
 
+class Sources(msgspec.Struct):
+    """The sources of a member's own log, and the hospital's ``zone``; empty if it is that of the machine."""
+
+    sources: list[SourceState]
+    zone: str = ""
+
+
 def repeated_read(time_ms: int, reader: str, record: bytes, access: bytes, purpose: str) -> Line:
     """Return the line for a key that is released again under the same permit."""
     return Line(

@@ -63,7 +63,7 @@ from node.access_log.lines import (
     Access,
     LogPage,
     ReaderNames,
-    SourceState,
+    Sources,
     entry_of,
 )
 from node.access_log.seals import (
@@ -128,13 +128,6 @@ class IdsToForget(msgspec.Struct, forbid_unknown_fields=True):
 
     patient: str = ""
     numbers: tuple[str, ...] = ()
-
-
-class Sources(msgspec.Struct):
-    """The sources of a member's own log, and the hospital's ``zone``; empty if it is that of the machine."""
-
-    sources: list[SourceState]
-    zone: str = ""
 
 
 _EVENTS = Body(OCTETS, BODY_BYTES_MAX, other_types=(FHIR_MEDIA_TYPE, "application/xml", "text/csv"))

@@ -56,7 +56,20 @@ def test_no_new_request_of_a_command_goes_without_a_declared_operation() -> None
     """Lower the number when you declare one in ``caretrace.operations``."""
     paths = sum(path.read_text("utf-8").count('"/v1/') for path in python_files("cli"))
 
-    assert paths <= 78
+    assert paths <= 72
+
+
+def test_no_client_reads_an_answer_with_a_struct_of_its_own() -> None:
+    """A private copy of an answer would hide a renamed field from mypy."""
+    copies = []
+    for path in python_files("cli", "caretrace/client"):
+        nodes = list(ast.walk(syntax_of(path)))
+        own = {each.name for each in nodes if isinstance(each, ast.ClassDef)}
+        for call in nodes:
+            if isinstance(call, ast.Call) and re.search(r"\bnode\.\w+$", ast.unparse(call.func)):
+                copies += [shown(path, call.lineno) for each in call.args if ast.unparse(each) in own]
+
+    assert copies == []
 
 
 def test_a_renamed_field_fails_mypy_in_the_command_that_shows_it(tmp_path: Path) -> None:

@@ -1,16 +1,12 @@
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.block import Validator, ValidatorSet
 from caretrace.protocol.epochs import Reopening
 from cli.commands.members.recover import (
-    NodeStanding,
     _check_reached,
-    _Peer,
-    _Standing,
     warning_without_vote,
     warnings_of,
 )
@@ -18,6 +14,7 @@ from tests.support.live_node import LiveChain
 from tests.support.operated_nodes import Operated
 from tests.support.recoveries import new_keys, recovery
 from tests.support.small_ledger import Actor
+from tests.support.statuses import status_with
 
 ONLY_FOLLOWS = "it votes no more and only follows: the vote log was lost"
 
@@ -40,7 +37,7 @@ def test_a_draft_counts_no_vote_of_a_node_that_only_follows(shared: Operated) ->
 def test_who_only_follows_is_warned_of_unless_it_goes_or_gets_new_keys(tmp_path: Path) -> None:
     chain = LiveChain(tmp_path)
     chain.register(Actor("pia"))
-    standing = NodeStanding(chain_id="", epoch=0, height=1, member="north", why_not=[ONLY_FOLLOWS])
+    standing = status_with(member="north", why_not=[ONLY_FOLLOWS])
     stays, goes, begins_anew = (
         recovery(chain.kept, keys, without).recovery
         for keys, without in [((), ["west"]), ((), ["north"]), ((new_keys("north"),), ["west"])]
@@ -49,7 +46,7 @@ def test_who_only_follows_is_warned_of_unless_it_goes_or_gets_new_keys(tmp_path:
 
     assert "--without north" in warning_without_vote(standing, stays)
     assert warning_without_vote(standing, goes) == warning_without_vote(standing, begins_anew) == ""
-    assert warning_without_vote(NodeStanding(chain_id="", epoch=0, height=1, member="north"), stays) == ""
+    assert warning_without_vote(status_with(member="north"), stays) == ""
 
 
 def test_a_recovery_of_a_network_that_has_a_quorum_is_warned_of(tmp_path: Path) -> None:
@@ -58,10 +55,7 @@ def test_a_recovery_of_a_network_that_has_a_quorum_is_warned_of(tmp_path: Path) 
     named = recovery(chain.kept, (), ["west"]).recovery
     chain.close()
 
-    well, stuck = (
-        msgspec.convert({"chain_id": "", "epoch": 0, "height": 1, "quorum": {"have": have, "need": 3}}, NodeStanding)
-        for have in (3, 2)
-    )
+    well, stuck = (status_with(quorum={"have": have, "need": 3}) for have in (3, 2))
 
     assert "STILL HAS A QUORUM" in warnings_of(well, named)
     assert warnings_of(stuck, named) == ""
@@ -80,12 +74,10 @@ def test_three_of_five_raft_nodes_are_enough_for_a_draft() -> None:
         keys=(),
         allow_fewer=False,
     )
-    peers = [_Peer(name, connected=name in ("b", "c")) for name in names[1:]]
+    peers = [{"name": name, "connected": name in ("b", "c")} for name in names[1:]]
 
-    _check_reached(_Standing(chain_id="", epoch=0, height=1, member="a", peers=peers), named, kept=("d", "e"))
+    _check_reached(status_with(member="a", peers=peers), named, kept=("d", "e"))
 
     with pytest.raises(CareTraceError) as refused:
-        _check_reached(
-            _Standing(chain_id="", epoch=0, height=1, member="a", peers=peers[1:]), named, kept=("b", "d", "e")
-        )
+        _check_reached(status_with(member="a", peers=peers[1:]), named, kept=("b", "d", "e"))
     assert refused.value.code == "recovery.no_quorum"

@@ -119,9 +119,9 @@ def test_who_is_refused_keeps_nothing_and_whose_permit_ended_keeps_all(tmp_path:
 def test_a_copy_comes_on_though_whoever_has_it_breaks_off_on_the_way(tmp_path: Path) -> None:
     size, told = 3 << 20, []
     answers = [
-        ("200 OK", {"bytes": size, "fetched": 1 << 20}),
+        ("200 OK", {"record": RECORD, "member": "west", "bytes": size, "fetched": 1 << 20}),
         ("503 X", {"code": "custodian.unreachable"}),
-        ("200 OK", {"bytes": size, "fetched": size}),
+        ("200 OK", {"record": RECORD, "member": "west", "bytes": size, "fetched": size}),
     ]
 
     def behave(connection: socket.socket) -> None:

@@ -1,12 +1,12 @@
 import time
 
-import msgspec
 import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.protocol.members import proposed_upgrade
 from caretrace.protocol.versions import how_to_support, supported_version
 from cli.commands.members.members import Upgrades
+from tests.support.statuses import status_with
 
 SOON_S = int(time.time()) + 3600
 
@@ -14,8 +14,8 @@ SOON_S = int(time.time()) + 3600
 def programs(*, version: int = 0, newest: int = 1, upgrade: dict | None = None, **peers: int | None) -> Upgrades:
     """What the node of north says; each peer is given with the newest protocol version that it supports."""
     protocol = {"version": version, "newest": newest} | ({"upgrade": upgrade} if upgrade else {})
-    told = [{"name": name, "newest_protocol": newest} for name, newest in peers.items()]
-    return msgspec.convert({"name": "north", "release": "0.2.0", "peers": told, "protocol": protocol}, Upgrades)
+    told = [{"name": name} | ({} if newest is None else {"newest_protocol": newest}) for name, newest in peers.items()]
+    return Upgrades(status_with(name="north", release="0.2.0", peers=told, protocol=protocol))
 
 
 def accepted(at_s: int = SOON_S) -> dict:
@@ -44,7 +44,7 @@ def test_members_that_do_not_support_a_version_or_have_not_answered_are_left_beh
         (programs(version=1), 1, SOON_S, "upgrade.not_next"),
         (programs(), 2, SOON_S, "upgrade.not_next"),
         (programs(newest=0), 1, SOON_S, "upgrade.not_supported"),
-        (msgspec.convert({"name": "north", "peers": []}, Upgrades), 1, SOON_S, "upgrade.not_supported"),
+        (Upgrades(status_with()), 1, SOON_S, "upgrade.not_supported"),
         (programs(upgrade=accepted()), 1, SOON_S, "upgrade.already_accepted"),
         (programs(), 1, 1_000_000_000, "upgrade.too_late"),
     ],
@@ -59,7 +59,7 @@ def test_an_upgrade_that_cannot_work_is_not_proposed(known: Upgrades, version: i
 
 def test_a_node_that_does_not_know_upgrades_says_nothing_about_accepted_ones() -> None:
     with pytest.raises(CareTraceError) as refused:
-        msgspec.convert({"name": "north", "peers": []}, Upgrades).cancellation(1)
+        Upgrades(status_with()).cancellation(1)
 
     assert refused.value.code == "upgrade.not_supported"
 
@@ -86,14 +86,14 @@ def test_a_program_that_knew_a_released_version_as_a_draft_is_left_behind() -> N
     peers = [
         {"name": name, "newest_protocol": 2, "release": it} for name, it in (("south", "0.3.0"), ("west", "0.10.0"))
     ]
-    known = msgspec.convert({"name": "north", "peers": peers, "protocol": {"version": 1, "newest": 2}}, Upgrades)
+    known = Upgrades(status_with(name="north", peers=peers, protocol={"version": 1, "newest": 2}))
 
     assert known.left_behind(2) == ["south"]
 
 
 def test_a_node_that_knew_version_3_as_a_draft_cannot_propose_it() -> None:
     status = {"name": "north", "release": "0.4.0", "peers": [], "protocol": {"version": 2, "newest": 3}}
-    known = msgspec.convert(status, Upgrades)
+    known = Upgrades(status_with(**status))
 
     with pytest.raises(CareTraceError) as refused:
         known.upgrade(3, 1 << 32)
@@ -112,5 +112,5 @@ def test_a_draft_counts_until_it_is_released_and_the_hint_names_its_setting(monk
 def test_the_warning_before_an_upgrade_counts_the_older_programs() -> None:
     status = {"name": "north", "peers": [], "protocol": {"version": 2, "newest": 3}}
 
-    assert msgspec.convert(status, Upgrades).warning(3) == ""
-    assert "30 days: 7." in msgspec.convert(status | {"older_programs": 7}, Upgrades).warning(3)
+    assert Upgrades(status_with(**status)).warning(3) == ""
+    assert "30 days: 7." in Upgrades(status_with(**status, older_programs=7)).warning(3)

@@ -2,15 +2,15 @@
 
 from typing import Any
 
-import msgspec
 import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.keys.keyfile import create_key_file
-from cli.commands.members.members import Turnout
+from cli.commands.members.members import check_turnout
 from tests.support import operated_nodes
 from tests.support.council import organisation
 from tests.support.operated_nodes import Operated
+from tests.support.statuses import status_with
 
 NAMES = {"e": "east", "h": "harbour", "n": "north", "s": "south", "w": "west"}
 
@@ -20,7 +20,7 @@ def status(
 ) -> dict[str, Any]:
     voters = [NAMES[letter] for letter in validators if letter in f"n{connected}" and letter not in voteless]
     return {
-        "quorum": {"have": len(voters)},
+        "quorum": {"have": len(voters), "need": 3},
         "name": "north",
         "engine": engine,
         "protocol": {"version": version, "newest": 3},
@@ -36,7 +36,7 @@ def status(
         (status("hns", "s"), ("role", "east", "validator"), ["east", "harbour"]),
         (status("hns", "s", engine="raft"), ("role", "east", "validator"), ["east", "harbour"]),
         (status("hns", "hs", voteless="h"), ("role", "east", "validator"), ["east", "harbour"]),
-        (status("hns", "hs", voteless="h") | {"voters": None}, ("role", "east", "validator"), ["east"]),
+        (status("hns", "hs", voteless="h") | {"voters": []}, ("role", "east", "validator"), ["east"]),
         (status("hns", "s"), ("remove", "south", None), ["harbour"]),
         (status("hns", "s", version=3), ("succeed", "south", None), ["harbour"]),
         (status("hns", "s", version=3), ("role", "north", "observer"), ["harbour"]),
@@ -51,7 +51,7 @@ def status(
 )
 def test_only_a_change_that_would_stop_the_network_is_refused(known: Any, change: Any, silent: Any) -> None:
     try:
-        msgspec.convert(known, Turnout).check(*change)
+        check_turnout(status_with(**known), *change)
     except CareTraceError as error:
         refused = error.facts["silent"]
     else:

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.answers.status import Status
 from caretrace.client.http import Json
 from caretrace.protocol.versions import RELEASED
 from cli.commands.members.members import Upgrades
@@ -38,7 +39,9 @@ def test_a_network_of_0_4_0_moves_to_version_3_and_its_programs_do_not_count_as_
         until(lambda: supported() == {"east": 2, "south": RELEASED, "west": 2})
         assert new.node("west").get("/v1/status", Json)["protocol"] == {"version": 2, "newest": 3}
         for name in ("north", "west"):
-            until(lambda name=name: new.node(name).get("/v1/status", Upgrades).left_behind(3) == ["east", "west"])
+            until(
+                lambda name=name: Upgrades(new.node(name).get("/v1/status", Status)).left_behind(3) == ["east", "west"]
+            )
         # Three of four must vote, so this needs both releases.
         new.add_record()
 

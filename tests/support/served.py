@@ -7,11 +7,9 @@ from pathlib import Path
 from typing import Any
 
 import httpx
-import msgspec
 import trio
 import trio.testing
 
-from caretrace.answers.status import Status
 from caretrace.protocol.versions import OWN_VERSION, PROTOCOL_HEADER
 from node.api.app import create_app
 from node.api.server import listen_unix, serve
@@ -19,6 +17,7 @@ from node.api.services import Services
 from node.runtime.last_hour import Recorder
 from tests.support.known_parameters import remember_parameters
 from tests.support.live_node import LiveChain, MemberNode
+from tests.support.statuses import status_with
 
 RECORD_BYTES_MAX = 3 << 20
 GENESIS_FILE = b'{"schema": "as the founders signed it"}\n'
@@ -99,26 +98,12 @@ def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> Services:
         "catch_up": no_catching_up,
     }
     stated = other.pop("status", dict)
-    return Services(**(parts | other), status=lambda: status_with(node.name, chain.kept.head.header.height, stated()))
-
-
-def status_with(name: str, height: int, stated: dict[str, Any]) -> Status:
-    """A status with the fields that a test states. The others are empty."""
-    texts = ("network", "chain_id", "engine", "membership", "block_hash", "state_root", "service_key", "encryption_key")
-    fields = dict.fromkeys(texts, "") | dict.fromkeys(("epoch", "time_ms", "view", "mempool"), 0)
-    fields |= {
-        "name": name,
-        "member": name,
-        "height": height,
-        "primary": None,
-        "validators": [],
-        "ready": True,
-    } | stated
-    fields["quorum"] = {"have": 0, "need": 0} | stated.get("quorum", {})
-    fields["peers"] = [
-        {"connected": False, "height": None, "latency_ms": None} | each for each in stated.get("peers", ())
-    ]
-    return msgspec.convert(fields, Status)
+    return Services(
+        **(parts | other),
+        status=lambda: status_with(
+            **{"name": node.name, "member": node.name, "height": chain.kept.head.header.height} | stated()
+        ),
+    )
 
 
 @asynccontextmanager

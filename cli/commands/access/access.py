@@ -7,7 +7,6 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
-from urllib.parse import quote
 
 import click
 import msgspec
@@ -16,12 +15,13 @@ from caretrace.answers.access import AccessLine
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, as_answer
 from caretrace.client.lookup import ask, find_did, find_id
-from caretrace.client.reading import CreatedBy, confirm_on_ledger
+from caretrace.client.reading import confirm_on_ledger, creating_transaction
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.writing import await_commit
 from caretrace.keys.did import encode_did
-from caretrace.operations.access import ACCESSES, AccessesQuestion
+from caretrace.operations.access import ACCESSES, PERMIT, AccessesQuestion, OnePermit
+from caretrace.operations.emergency import EMERGENCY, OneEmergency
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Noun
 from cli.layout import facts, short, table
@@ -205,8 +205,10 @@ def login(session: Session, thing: str) -> Answer:
 
     kind = IdKind.CASE if thing.startswith(IdKind.CASE.letter) else IdKind.ACCESS
     found = find_id(session, kind, thing)
-    path = f"/v1/{'cases' if kind is IdKind.CASE else 'accesses'}/{quote(found)}"
-    committed = await_commit(session, session.node.get(path, CreatedBy).transaction_of(found), time.monotonic())
+    known, _ = (
+        ask(session, EMERGENCY, OneEmergency(found)) if kind is IdKind.CASE else ask(session, PERMIT, OnePermit(found))
+    )
+    committed = await_commit(session, creating_transaction(known.transaction or None, found), time.monotonic())
     transaction = committed.proven.transaction
     on_the_ledger: bytes | None = getattr(transaction.arguments, "login", None)
     if on_the_ledger is None:

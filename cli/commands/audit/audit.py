@@ -8,13 +8,14 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
-from typing import Any, get_args
+from typing import get_args
 from urllib.parse import quote
 
 import click
 import msgspec
 
 from caretrace.answers.emergency import Emergency
+from caretrace.answers.fields import Omittable
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
@@ -128,7 +129,18 @@ def audit() -> None:
 @click.option("--prove", is_flag=True, help="Verify each line, and prove that none is missing. Includes linked DIDs.")
 @reading
 @concerned
-def patient(session: Session, who: str, form: str, without: frozenset[str], **flags: Any) -> Answer:
+def patient(
+    session: Session,
+    who: str,
+    form: str,
+    without: frozenset[str],
+    *,
+    looks: bool,
+    unfold: bool,
+    repeats: bool,
+    prove: bool,
+    **bounds: int | None,
+) -> Answer:
     """Show what happened to a patient, oldest first, and then who looked, newest first.
 
     The second list has one row for each person and day. It covers linked DIDs, and the logs of the hospitals that have
@@ -138,26 +150,26 @@ def patient(session: Session, who: str, form: str, without: frozenset[str], **fl
     seal, or if it cannot be proved that no line of the trail is missing. That proof needs protocol version 3, and
     covers the time since then.
     """
-    if flags["repeats"] and (flags["prove"] or flags["looks"]):
-        other = "--prove" if flags["prove"] else "--looks"
+    if repeats and (prove or looks):
+        other = "--prove" if prove else "--looks"
         raise usage_error(f"{other} cannot be combined with --repeats", "run the command once with each")
-    if flags["looks"] and (form == "fhir" or without):
+    if looks and (form == "fhir" or without):
         raise usage_error("--looks has no FHIR form, and no --without", "--format table, json, csv or excel")
-    query, did = between(flags.pop("from_s"), flags.pop("until_s")), find_did(session, who)
-    if flags["repeats"]:
+    query, did = between(**bounds), find_did(session, who)
+    if repeats:
         return show_repeats(session, did, query, form)
-    looks = AccessHistory(session, did, may_prompt=flags["looks"])
-    if flags["looks"] and not flags["prove"]:
-        return answer_list(session, looks.fetch(query), form, is_unfolded=flags["unfold"])
-    if flags["prove"]:
+    history = AccessHistory(session, did, may_prompt=looks)
+    if looks and not prove:
+        return answer_list(session, history.fetch(query), form, is_unfolded=unfold)
+    if prove:
         shown = _proved_trail(session, did, query, form, without)
     else:
         shown = _trail_answer(session, f"/v1/audit/patients/{quote(did)}", query, form, without, OF_PATIENT)
     if form in ("table", "json") and session.status.protocol.version >= 3:
         shown = _with_successions(session, shown, did)
-    if not flags["looks"] and (form not in ("table", "json") or _KINDS["reads"] <= without):
+    if not looks and (form not in ("table", "json") or _KINDS["reads"] <= without):
         return shown
-    return _with_looks(session, shown, looks, query, form, flags)
+    return _with_looks(session, shown, history, query, form, looks=looks, unfold=unfold, prove=prove)
 
 
 def _with_successions(session: Session, shown: Answer, did: str) -> Answer:
@@ -179,22 +191,30 @@ def _with_successions(session: Session, shown: Answer, did: str) -> Answer:
 
 
 def _with_looks(
-    session: Session, shown: Answer, looks: AccessHistory, query: Query, form: str, flags: dict[str, bool]
+    session: Session,
+    shown: Answer,
+    history: AccessHistory,
+    query: Query,
+    form: str,
+    *,
+    looks: bool,
+    unfold: bool,
+    prove: bool,
 ) -> Answer:
     """Add the one list to the answer about a trail. With ``--looks`` it replaces the trail's lines."""
     try:
-        found = looks.fetch(query, shown.fields["entries"], with_linked=not flags["prove"])
+        found = history.fetch(query, shown.fields["entries"], with_linked=not prove)
     except CareTraceError as error:
         # An earlier release lacks the route.
-        if flags["looks"] or error.code != "http.no_such_path":
+        if looks or error.code != "http.no_such_path":
             raise
         return replace(shown, note=f"{shown.note}\nThis node has no list of who looked: {error}".strip())
-    if flags["prove"]:
-        looks.check(found, query)
-    if not flags["looks"]:
-        text = f"{shown.text}\n\n{show_list(session, found, is_unfolded=flags['unfold'])}"
+    if prove:
+        history.check(found, query)
+    if not looks:
+        text = f"{shown.text}\n\n{show_list(session, found, is_unfolded=unfold)}"
         return replace(shown, fields=shown.fields | found.fields, text=text)
-    listed = answer_list(session, found, form, is_unfolded=flags["unfold"])
+    listed = answer_list(session, found, form, is_unfolded=unfold)
     proved = shown.text.rpartition("\n\n")[2] if form == "table" else shown.note
     fields = {name: value for name, value in shown.fields.items() if name != "entries"} | listed.fields
     return replace(listed, fields=fields, note=f"{listed.note}\n{proved}".strip(), exit_code=shown.exit_code)
@@ -275,16 +295,9 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
         entries += [
             {"finding": finding, **each} for line, each in lines if _of_member(line, names, found.time) == finding
         ]
-    counts = Counter(str(line["finding"]) for line in entries)
-    fields = {
-        "member": member,
-        "height": found.height,
-        "time": found.time,
-        "counts": counts,
-        "emergencies_opened": _by_person(line for line, _ in lines if _is_opening(line)),
-        "entries": entries,
-    }
-    return _findings_answer(session, fields, form, "nothing needs attention")
+    fields = {"member": member, "height": found.height, "time": found.time}
+    openings = [line for line, _ in lines if _is_opening(line)]
+    return _findings_answer(session, fields, entries, openings, form, "nothing needs attention")
 
 
 def _open_emergencies(session: Session, member: str) -> Iterator[Json]:
@@ -292,28 +305,46 @@ def _open_emergencies(session: Session, member: str) -> Iterator[Json]:
     cases = entries_of(session, EMERGENCIES, EmergenciesQuestion(member=member, open=True), Emergency)
     for case, fields in sorted(cases, key=lambda each: (member not in each[0].reviewers, each[0].review_by)):
         finding = "review-due" if member in case.reviewers else "emergency-open"
-        kept = ("time", "height", "transaction", "member", "patient", "case", "reason", "review_by", "overdue")
-        line = {name: fields.get(name) for name in (*kept, *NAMED)}
-        yield {"finding": finding, "actor": case.practitioner, "action": "emergency", "outcome": "ok", **line}
+        yield {
+            "finding": finding,
+            "actor": case.practitioner,
+            "action": "emergency",
+            "outcome": "ok",
+            "time": case.time,
+            "height": case.height,
+            "transaction": case.transaction,
+            "member": case.member,
+            "patient": case.patient,
+            "case": case.case,
+            "reason": case.reason,
+            "review_by": case.review_by,
+            "overdue": case.overdue,
+            **{name: fields.get(name) for name in NAMED},
+        }
 
 
 def _is_opening(line: ShownLine) -> bool:
     return (line.action, line.outcome) == ("emergency", "ok")
 
 
-def _by_person(openings: Iterable[ShownLine]) -> list[Json]:
+class _Opener(msgspec.Struct):
+    """Somebody who has opened ``count`` emergencies."""
+
+    actor: str
+    actor_name: str | None
+    actor_role: str | None
+    member: str
+    hospital: str | None
+    count: int = 0
+
+
+def _by_person(openings: Iterable[ShownLine]) -> list[_Opener]:
     """Count emergencies by the person who opened them, the highest number first."""
-    found: dict[str, Json] = {}
+    found: dict[str, _Opener] = {}
     for line in openings:
-        who: Json = {
-            "actor": line.actor,
-            "actor_name": line.actor_name or None,
-            "actor_role": line.actor_role or None,
-            "member": line.member,
-            "hospital": line.hospital or None,
-        }
-        found.setdefault(line.actor, who | {"count": 0})["count"] += 1
-    return sorted(found.values(), key=lambda each: -each["count"])
+        who = _Opener(line.actor, line.actor_name or None, line.actor_role or None, line.member, line.hospital or None)
+        found.setdefault(line.actor, who).count += 1
+    return sorted(found.values(), key=lambda each: -each.count)
 
 
 def _of_member(line: ShownLine, names: set[str], now: str) -> str | None:
@@ -361,15 +392,10 @@ def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int 
             finding = _irregularity(line, page.time)
             if finding or is_whole:
                 entries.append({"finding": finding, **each})
-    kinds = [{"action": action, "code": code, "count": count} for (action, code), count in sorted(counts.items())]
-    findings = Counter(str(line["finding"]) for line in entries if line["finding"])
-    fields |= {
-        "kinds": kinds,
-        "counts": findings,
-        "emergencies_opened": _by_person(openings),
-        "entries": entries,
-    }
-    return _findings_answer(session, fields, form, "no irregularities" if counts else "no activity in this period")
+    done = [(action, code, count) for (action, code), count in sorted(counts.items())]
+    fields |= {"kinds": [{"action": action, "code": code, "count": count} for action, code, count in done]}
+    empty = "no irregularities" if counts else "no activity in this period"
+    return _findings_answer(session, fields, entries, openings, form, empty, done)
 
 
 def _irregularity(line: ShownLine, now: str) -> str | None:
@@ -385,28 +411,31 @@ def _irregularity(line: ShownLine, now: str) -> str | None:
     return "equivocation" if line.equivocator else None
 
 
-def _findings_answer(session: Session, fields: Json, form: str, empty: str) -> Answer:
-    """Answer with the findings, and for people with the counts above them."""
+def _findings_answer(
+    session: Session,
+    about: Json,
+    entries: list[Json],
+    openings: Iterable[ShownLine],
+    form: str,
+    empty: str,
+    done: Iterable[tuple[str, str, int]] = (),
+) -> Answer:
+    """Answer with the findings, and for people with the counts above them. ``done`` counts actions by outcome."""
+    counts, people = Counter(filter(None, (each["finding"] for each in entries))), _by_person(openings)
+    fields = about | {"counts": counts, "emergencies_opened": msgspec.to_builtins(people), "entries": entries}
     told = trail_answer(session, fields, form, OF_FINDINGS, empty=empty)
     if form != "table":
         return told
-    tables = [told.text]
-    if people := fields["emergencies_opened"]:
-        rows = [
-            [
-                actor(session.wallet, each["actor"], each["actor_name"], each["actor_role"]),
-                each["hospital"] or each["member"],
-                each["count"],
-            ]
-            for each in people
-        ]
-        tables.insert(0, table(["EMERGENCIES OPENED BY", "MEMBER", "TIMES"], rows, ""))
-    if fields["counts"]:
-        tables.insert(0, table(["FOUND", "TIMES"], list(fields["counts"].items()), ""))
-    if kinds := fields.get("kinds"):
-        rows = [[kind["action"], kind["code"], kind["count"]] for kind in kinds]
-        tables.insert(0, table(["DONE", "OUTCOME", "TIMES"], rows, ""))
-    return replace(told, text="\n\n".join(tables))
+    rows = [
+        [actor(session.wallet, each.actor, each.actor_name, each.actor_role), each.hospital or each.member, each.count]
+        for each in people
+    ]
+    tables = [
+        table(["DONE", "OUTCOME", "TIMES"], done, ""),
+        table(["FOUND", "TIMES"], counts.items(), ""),
+        table(["EMERGENCIES OPENED BY", "MEMBER", "TIMES"], rows, ""),
+    ]
+    return replace(told, text="\n\n".join(filter(None, (*tables, told.text))))
 
 
 # --- The accounting of disclosures ------------------------------------------------------------------------------------
@@ -435,6 +464,25 @@ _EXEMPTIONS = {
     "directory": "164.528(a)(1)(v): for the facility's directory",
     "authorised": "164.528(a)(1)(iv): by the patient's authorisation",
 }
+
+
+class _Disclosure(msgspec.Struct, kw_only=True):
+    """One line of the accounting. With ``--all``, ``excluded`` names its exemption."""
+
+    date: str
+    recipient: str
+    address: str
+    what: str | None
+    purpose: str | None
+    count: int = 1
+    last: str
+    transaction: str
+    requester: str
+    member: str
+    custodian: str | None
+    record: str | None
+    purpose_code: str | None
+    excluded: Omittable[str | None] = msgspec.UNSET
 
 
 @audit.command(
@@ -487,7 +535,7 @@ def disclosures(
     why = {read: _exemption(line, unjustified, is_authorised=is_authorised) for read, line in served.items()}
     addresses = {member: _address(session, member) for member in {line.member for line in served.values()}}
     listed = [
-        _disclosure(session, line, addresses) | ({"excluded": why[read]} if is_whole else {})
+        _disclosure(session, line, addresses, why[read] if is_whole else msgspec.UNSET)
         for read, line in served.items()
         if is_whole or not why[read]
     ]
@@ -496,13 +544,14 @@ def disclosures(
     excluded = [
         {"why": each, "rule": _EXEMPTIONS[each], "count": n} for each, n in Counter(why.values()).items() if each
     ]
-    fields = {"patient": did, "from": since, "until": until, "disclosures": listed, "excluded": excluded}
+    entries = msgspec.to_builtins(listed)
+    fields = {"patient": did, "from": since, "until": until, "disclosures": entries, "excluded": excluded}
     settle(form)
     note = "" if is_whole else "\n".join(f"{each['count']} left out, {each['rule']}" for each in excluded)
     if form == "fhir":
-        reads = [_as_read(served[each["transaction"], each["record"]]) for each in listed]
+        reads = [_as_read(served[each.transaction, each.record]) for each in listed]
         return Answer(fields, json.dumps(bundle(reads, session.genesis, session.members(), are_disclosures=True)), note)
-    rows = with_local_times(listed, zone := hospital_zone(session))
+    rows = with_local_times(entries, zone := hospital_zone(session))
     if form == "excel":
         return Answer(fields, note=note, data=as_spreadsheet(rows, _DISCLOSURE_FIELDS))
     return Answer(
@@ -565,27 +614,29 @@ def _exemption(line: ShownLine, unjustified: set[str], *, is_authorised: bool) -
     return "authorised" if is_authorised and line.consent else None
 
 
-def _disclosure(session: Session, line: ShownLine, addresses: Mapping[str, str]) -> Json:
+def _disclosure(
+    session: Session, line: ShownLine, addresses: Mapping[str, str], excluded: Omittable[str | None]
+) -> _Disclosure:
     category = CATEGORIES.get(str(line.category))
     what = category.display if category else line.category
     if line.action == EXPORT_ACTION:
         what = f"records without name or numbers for the study {short(line.study)}, if its criteria were met"
     who = actor(session.wallet, line.actor, line.actor_name, line.actor_role)
-    return {
-        "date": line.served_time,
-        "recipient": ", ".join(dict.fromkeys([who, line.hospital or line.member])),
-        "address": addresses[line.member],
-        "what": f"{what}, a copy to keep" if line.action == "hold-record" else what,
-        "purpose": PURPOSES.get(line.purpose or "", line.purpose),
-        "count": 1,
-        "last": line.served_time,
-        "transaction": line.served_transaction,
-        "requester": line.actor,
-        "member": line.member,
-        "custodian": line.custodian,
-        "record": line.record,
-        "purpose_code": line.purpose,
-    }
+    return _Disclosure(
+        date=line.served_time or "",
+        recipient=", ".join(dict.fromkeys([who, line.hospital or line.member])),
+        address=addresses[line.member],
+        what=f"{what}, a copy to keep" if line.action == "hold-record" else what,
+        purpose=PURPOSES.get(line.purpose or "", line.purpose),
+        last=line.served_time or "",
+        transaction=line.served_transaction or "",
+        requester=line.actor,
+        member=line.member,
+        custodian=line.custodian,
+        record=line.record,
+        purpose_code=line.purpose,
+        excluded=excluded,
+    )
 
 
 def _address(session: Session, member: str) -> str:
@@ -593,28 +644,28 @@ def _address(session: Session, member: str) -> str:
     return " ".join(member_named(session, member).addresses)
 
 
-def _folded_disclosures(listed: list[Json]) -> Iterator[Json]:
+def _folded_disclosures(listed: list[_Disclosure]) -> Iterator[_Disclosure]:
     """Combine the disclosures to one recipient for one purpose: the first, their number, and the date of the last one.
 
     The rule permits this in (b)(3).
     """
-    groups: dict[tuple[object, ...], list[Json]] = {}
+    groups: dict[tuple[object, ...], list[_Disclosure]] = {}
     for each in listed:
-        same = tuple(each[name] for name in ("requester", "member", "custodian", "purpose_code"))
+        same = each.requester, each.member, each.custodian, each.purpose_code
         groups.setdefault(same, []).append(each)
     for first, *rest in groups.values():
         whole = [first, *rest]
-        what = ", ".join(dict.fromkeys(str(each["what"]) for each in whole))
-        yield first | {"what": what, "count": len(whole), "last": whole[-1]["date"]}
+        what = ", ".join(dict.fromkeys(str(each.what) for each in whole))
+        yield msgspec.structs.replace(first, what=what, count=len(whole), last=whole[-1].date)
 
 
-def _disclosures_table(listed: list[Json], zone: Zone, *, is_whole: bool) -> str:
+def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool) -> str:
     columns = [f"DATE ({zone_title(zone)})", "RECIPIENT", "NODE ADDRESS", "WHAT", "PURPOSE", "TIMES", "LAST", "TX"]
     rows = [
         [
-            *(time_cell(each["date"], zone)[:10], each["recipient"], each["address"], each["what"], each["purpose"]),
-            *(each["count"], time_cell(each["last"], zone)[:10], short(each["transaction"])),
-            *([_EXEMPTIONS.get(each["excluded"], "listed")] if is_whole else []),
+            *(time_cell(each.date, zone)[:10], each.recipient, each.address, each.what, each.purpose),
+            *(each.count, time_cell(each.last, zone)[:10], short(each.transaction)),
+            *([_EXEMPTIONS.get(each.excluded or "", "listed")] if is_whole else []),
         ]
         for each in listed
     ]
@@ -648,10 +699,8 @@ def _proved_trail(session: Session, did: str, query: Query, form: str, without: 
     said += trail_lines.newer_in(lines)
     if gaps:
         said.append("So lines of this person may be missing.")
-    if fields["unchecked"]:
-        said.append(
-            f"Not checked, because the signed outcomes do not always have them: {', '.join(fields['unchecked'])}."
-        )
+    if trail.unchecked:
+        said.append(f"Not checked, because the signed outcomes do not always have them: {', '.join(trail.unchecked)}.")
     columns = OF_PATIENT if len(trails) == 1 else (*OF_PATIENT[:1], "PATIENT", *OF_PATIENT[1:])
     shown = replace(trail_answer(session, fields, form, columns), exit_code=Exit.OK if is_proved else Exit.UNVERIFIED)
     words = "\n".join(said)

@@ -13,7 +13,7 @@ from typing import TypeVar
 import click
 import msgspec
 
-from caretrace.answers.access_log import KnownOwners
+from caretrace.answers.access_log import KnownOwners, StoredLines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
@@ -51,11 +51,6 @@ _DEFAULT_SOURCE = "ehr"
 _SHOWN_LINES = 10
 
 
-class _StoredLines(msgspec.Struct):
-    new: list[bool]
-    shortened: tuple[str, ...] = ()
-
-
 @dataclass(kw_only=True)
 class _LineSender:
     """Sends accesses to the node, and notes its answers. A dry run continues if the node fails, and has ``failure``."""
@@ -70,7 +65,9 @@ class _LineSender:
 
     def send(self, accesses: Sequence[Access], file: ImportedFile) -> list[bool]:
         self.first += accesses[: _SHOWN_LINES - len(self.first)]
-        stored = self._post(LINES, Batch(list(accesses), self.dry_run, file), _StoredLines([True] * len(accesses)))
+        stored = self._post(
+            LINES, Batch(list(accesses), self.dry_run, file), StoredLines(new=[True] * len(accesses), shortened=[])
+        )
         self.known += stored.new.count(False)
         self.shortened.update(stored.shortened)
         return [self.dry_run or is_new for is_new in stored.new]

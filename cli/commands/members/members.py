@@ -20,12 +20,13 @@ import msgspec
 from msgspec import UNSET
 
 from caretrace.answers.members import Member, Proposal, ProposedChange
+from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Hex, Json, as_answer, from_hex
-from caretrace.client.lookup import ask, entries_of, find_id, member_named
+from caretrace.client.lookup import ask, entries_of, find_id, member_named, status_of
 from caretrace.client.receipts import Receipt
 from caretrace.client.sending import Programs
-from caretrace.client.session import Protocol, Session
+from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import organisation_key
 from caretrace.keys.did import encode_did, is_did, parse_did
@@ -33,7 +34,6 @@ from caretrace.keys.keyfile import KeyFile, KeyFileMissingError, create_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import TRANSACTION, OneTransaction
 from caretrace.operations.members import MEMBER, PROPOSAL, PROPOSALS, OneMember, OneProposal
-from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.block import majority, quorum
 from caretrace.protocol.codec import Role, Value
@@ -69,7 +69,7 @@ from caretrace.protocol.receipt import STATE_RECEIPT_BYTES_MAX, ReceiptError, ve
 from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.signatures import is_sound_signing_key
 from caretrace.protocol.transaction import transaction_id
-from caretrace.protocol.versions import how_to_support
+from caretrace.protocol.versions import how_to_support, supported_version
 from cli.command import Answer, Noun, read_input
 from cli.commands.members.calls import (
     OfficerFile,
@@ -625,62 +625,40 @@ def vote(session: Session, proposal: str, reject: bool, signer: Signer, despite_
 # Enough validators must answer after a vote about them. Otherwise nobody could vote to take it back.
 
 
-class _Peer(msgspec.Struct):
-    name: str
-    connected: bool = False
+def check_turnout(status: Status, kind: str, name: str, role: str | None) -> None:
+    """Refuse a change after which too few validators would answer.
 
-
-class _Quorum(msgspec.Struct):
-    have: int
-
-
-class Turnout(msgspec.Struct, kw_only=True):
-    """What a node knows about the validators, and about who answers now. Older nodes do not name the ``voters``."""
-
-    name: str
-    engine: str
-    peers: list[_Peer]
-    quorum: _Quorum
-    validators: list[str] = []
-    voters: list[str] | None = None
-    protocol: Protocol = msgspec.field(default_factory=Protocol)
-
-    def check(self, kind: str, name: str, role: str | None) -> None:
-        """Refuse a change after which too few validators would answer.
-
-        Raises:
-            CareTraceError: names the silent ones.
-        """
-        before = set(self.validators)
-        answering = {self.name, *(peer.name for peer in self.peers if peer.connected)}
-        if self.voters is not None:
-            answering -= before - set(self.voters)
-        needed_of = majority if self.engine == "raft" else quorum
-        # A validator that is just restarting looks silent. If the vote needs it, it will be back, and then be missed.
-        is_missed = name in answering or (bool(before) and len(before & answering) + 1 == needed_of(len(before)))
-        if role == "validator" and self.protocol.version < 3:
-            after = before | {name}
-        elif (role == "observer" or kind in ("remove", "succeed")) and is_missed:
-            after = before - {name}
-        else:
-            # A silent validator that leaves cannot make things worse. Nor can a seat that its node must take itself.
-            return
-        if not before or not after or after == before:
-            return
-        # An older node only counts those that are connected and have no vote, for example after a restoration.
-        unnamed = max(0, len(before & answering) - self.quorum.have)
-        needed, count = needed_of(len(after)), len(after & answering) - unnamed
-        if count < needed:
-            silent = sorted(after - answering)
-            named = ", ".join(silent + ["a connected one without a vote"] * unnamed)
-            detail = (
-                f"after this vote {needed} of {len(after)} validators must agree, and {count} answer now. "
-                f"Nothing could be committed any more. Silent: {named}"
-            )
-            hint = "start these nodes, or first remove a dead one. If only this node is cut off: --despite-silent"
-            raise CareTraceError(
-                "network.would_stop", detail, exit_code=Exit.REFUSED, hint=hint, facts={"silent": silent}
-            )
+    Raises:
+        CareTraceError: names the silent ones.
+    """
+    before = set(status.validators)
+    answering = {status.name, *(peer.name for peer in status.peers if peer.connected)}
+    if status.voters:  # Older nodes do not name them.
+        answering -= before - set(status.voters)
+    needed_of = majority if status.engine == "raft" else quorum
+    # A validator that is just restarting looks silent. If the vote needs it, it will be back, and then be missed.
+    is_missed = name in answering or (bool(before) and len(before & answering) + 1 == needed_of(len(before)))
+    if role == "validator" and status.protocol_version < 3:
+        after = before | {name}
+    elif (role == "observer" or kind in ("remove", "succeed")) and is_missed:
+        after = before - {name}
+    else:
+        # A silent validator that leaves cannot make things worse. Nor can a seat that its node must take itself.
+        return
+    if not before or not after or after == before:
+        return
+    # An older node only counts those that are connected and have no vote, for example after a restoration.
+    unnamed = max(0, len(before & answering) - status.quorum.have)
+    needed, count = needed_of(len(after)), len(after & answering) - unnamed
+    if count < needed:
+        silent = sorted(after - answering)
+        named = ", ".join(silent + ["a connected one without a vote"] * unnamed)
+        detail = (
+            f"after this vote {needed} of {len(after)} validators must agree, and {count} answer now. "
+            f"Nothing could be committed any more. Silent: {named}"
+        )
+        hint = "start these nodes, or first remove a dead one. If only this node is cut off: --despite-silent"
+        raise CareTraceError("network.would_stop", detail, exit_code=Exit.REFUSED, hint=hint, facts={"silent": silent})
 
 
 def _require_turnout(session: Session, call: Value) -> None:
@@ -696,7 +674,7 @@ def _require_turnout(session: Session, call: Value) -> None:
         kind, name, role = call.change.kind, getattr(call.change, "name", None), getattr(call.change, "role", None)
     else:
         return
-    session.node.get("/v1/status", Turnout).check(kind, name or "", role)
+    check_turnout(status_of(session), kind, name or "", role)
 
 
 # --- Upgrades of the protocol -----------------------------------------------------------------------------------------
@@ -725,7 +703,7 @@ class Upgrades(Programs):
         if not self.supports(version):
             detail = f"The node of {self.name} does not support protocol version {version}."
             raise CareTraceError("upgrade.not_supported", detail, hint=how_to_support(version))
-        if accepted is not None:
+        if accepted:
             detail = f"The members have already accepted an upgrade to version {accepted.version} at {accepted.at}."
             hint = f"to choose another time, cancel it first: members propose upgrade {accepted.version} --cancel"
             raise CareTraceError("upgrade.already_accepted", detail, hint=hint)
@@ -741,7 +719,7 @@ class Upgrades(Programs):
         """
         self._require_upgrades()
         accepted = self.protocol.upgrade
-        if accepted is None or accepted.version != version:
+        if not accepted or accepted.version != version:
             raise CareTraceError("upgrade.not_found", f"The members have not accepted an upgrade to version {version}.")
         return Upgrade(version, accepted.at_ms).proposed_by(accepted.member, holds=False)
 
@@ -754,7 +732,8 @@ class Upgrades(Programs):
     def left_behind(self, version: int) -> list[str]:
         """Return the members whose node does not support a version, or has not said that it does."""
         own = [self.name] if not self.supports(version) else []
-        return sorted([*own, *(peer.name for peer in self.peers if not peer.supports(version))])
+        newest = {peer.name: supported_version(peer.release or "", peer.newest_protocol or 0) for peer in self.peers}
+        return sorted([*own, *(name for name in newest if newest[name] < version)])
 
     def warning(self, version: int) -> str:
         """Name the members and count the programs that an upgrade would leave behind; empty if there are none."""
@@ -780,7 +759,7 @@ class Upgrades(Programs):
 
 
 def _ask_upgrades(session: Session) -> Upgrades:
-    return session.node.get("/v1/status", Upgrades)
+    return Upgrades(status_of(session))
 
 
 def _add_left_behind(session: Session, proposals: list[tuple[Proposal, Json]]) -> str:
@@ -790,7 +769,7 @@ def _add_left_behind(session: Session, proposals: list[tuple[Proposal, Json]]) -
     """
     known = _ask_upgrades(session)
     accepted = known.protocol.upgrade
-    versions = set() if accepted is None else {accepted.version}
+    versions = {accepted.version} if accepted else set()
     for proposal, fields in proposals:
         if _is_open(proposal) and (version := _upgrade_to(proposal.change)):
             versions.add(version)
@@ -1155,7 +1134,7 @@ def _await_others(session: Session) -> None:
     """
     deadline = time.monotonic() + session.timeout_s
     while True:
-        standing, _ = ask(session, STATUS, NoQuestion())
+        standing = status_of(session)
         have, need = standing.quorum.have, standing.quorum.need
         # Attack: a member claims a height that does not exist, so that others cannot replace a stolen key.
         heights = sorted(peer.height for peer in standing.peers if peer.height is not None)

@@ -16,10 +16,12 @@ import click
 import msgspec
 from msgspec.structs import replace
 
+from caretrace.answers.ledger import StateValue
+from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Hex, Node
+from caretrace.client.http import Node, from_hex
 from caretrace.client.locator import Locator
-from caretrace.client.lookup import member_named
+from caretrace.client.lookup import member_named, status_of
 from caretrace.client.session import Session
 from caretrace.client.wallet import organisation_key
 from caretrace.keys.keyfile import KeyFileMissingError, load_key_file
@@ -54,32 +56,10 @@ _HEED_S = 60.0
 _LOOK_S = 0.2
 
 
-class _Statement(msgspec.Struct):
-    statement: str
-    said: str = msgspec.field(name="is")
-    in_flight: list[str]
-
-
-class _Quorum(msgspec.Struct):
-    have: int
-    need: int
-
-
-class NodeStanding(msgspec.Struct, kw_only=True):
-    """The state of a node, as far as a reopening needs it."""
-
-    chain_id: str
-    epoch: int
-    height: int
-    member: str = ""
-    why_not: list[str] = []
-    recovery: _Statement | None = None
-    quorum: _Quorum | None = None
-
-    def lacks_vote_in(self, named: Reopening) -> bool:
-        """Return whether the node would be a validator with a key whose vote log it lost: then it cannot vote."""
-        stays = self.member in {each.name for each in named.validators.validators} - {each.name for each in named.keys}
-        return stays and any("only follows" in why for why in self.why_not)
+def _lacks_vote(node: Status, named: Reopening) -> bool:
+    """Return whether the node would be a validator with a key whose vote log it lost: then it cannot vote."""
+    stays = node.member in {each.name for each in named.validators.validators} - {each.name for each in named.keys}
+    return stays and any("only follows" in why for why in node.why_not or ())
 
 
 class ReopeningFile:
@@ -209,16 +189,16 @@ def _join_copies(files: Sequence[ReopeningFile]) -> ReopeningFile:
     return first
 
 
-def _standing_of(home: Home) -> NodeStanding | None:
+def _standing_of(home: Home) -> Status | None:
     """Ask a home's node for its state; None if it does not answer."""
     try:
         node: Node = Locator(None, home.path, None, None).connect(5.0, None)
-        return node.get("/v1/status", NodeStanding)
+        return node.get("/v1/status", Status)
     except CareTraceError:
         return None
 
 
-def _bring_to_node(home: Home, file: ReopeningFile, is_heeded: Callable[[NodeStanding], bool]) -> NodeStanding | None:
+def _bring_to_node(home: Home, file: ReopeningFile, is_heeded: Callable[[Status], bool]) -> Status | None:
     """Copy a reopening into a home and wait until its running node has applied it; None if no node runs.
 
     Raises:
@@ -229,7 +209,7 @@ def _bring_to_node(home: Home, file: ReopeningFile, is_heeded: Callable[[NodeSta
     return _await_node(home, is_heeded)
 
 
-def _await_node(home: Home, is_heeded: Callable[[NodeStanding], bool]) -> NodeStanding | None:
+def _await_node(home: Home, is_heeded: Callable[[Status], bool]) -> Status | None:
     """Have a running node read its home again, and wait for the result.
 
     Raises:
@@ -251,10 +231,10 @@ def _await_node(home: Home, is_heeded: Callable[[NodeStanding], bool]) -> NodeSt
     )
 
 
-def warnings_of(standing: NodeStanding, named: Reopening) -> str:
+def warnings_of(standing: Status, named: Reopening) -> str:
     """Warn if enough validators still vote, and as ``warning_of``; empty otherwise."""
     found = [warning_without_vote(standing, named)]
-    if standing.quorum and standing.quorum.have >= standing.quorum.need:
+    if standing.quorum.have >= standing.quorum.need:
         found.append(
             f"THE NETWORK STILL HAS A QUORUM: {standing.quorum.have} validators vote, and {standing.quorum.need} are "
             "enough. Each signature takes one of these votes away. To change the members, vote: members propose."
@@ -262,9 +242,9 @@ def warnings_of(standing: NodeStanding, named: Reopening) -> str:
     return "\n".join(filter(None, found))
 
 
-def warning_without_vote(standing: NodeStanding, named: Reopening) -> str:
+def warning_without_vote(standing: Status, named: Reopening) -> str:
     """Warn if a node would count as a validator without being able to vote; empty otherwise."""
-    if not standing.lacks_vote_in(named):
+    if not _lacks_vote(standing, named):
         return ""
     name, epoch = standing.member, named.validators.epoch
     return (
@@ -403,18 +383,18 @@ def _seal(home: Home, file: ReopeningFile, position: int) -> list[str]:
     if sealed is None or sealed.height > file.reopening.height:
         # The node has committed another block in the meantime. Nothing is signed yet, so it may vote again.
         home.reopening_file.unlink()
-        _await_node(home, lambda standing: standing.recovery is None)
+        _await_node(home, lambda standing: not standing.recovery)
     if sealed is None:
         raise CareTraceError("recovery.node_not_running", f"{mine.name}'s node has stopped in the meantime")
     _check_standing(sealed, file)
-    return sealed.recovery.in_flight if sealed.recovery is not None else []
+    return sealed.recovery.in_flight if sealed.recovery is not msgspec.UNSET else []
 
 
-def _holds(standing: NodeStanding, file: ReopeningFile) -> bool:
-    return standing.recovery is not None and standing.recovery.statement == file.statement
+def _holds(standing: Status, file: ReopeningFile) -> bool:
+    return standing.recovery is not msgspec.UNSET and standing.recovery.statement == file.statement
 
 
-def _check_standing(standing: NodeStanding, file: ReopeningFile) -> None:
+def _check_standing(standing: Status, file: ReopeningFile) -> None:
     named = file.reopening
     if standing.chain_id != named.chain_id.hex():
         raise CareTraceError(
@@ -455,15 +435,15 @@ def apply(files: tuple[Path, ...], home: Path | None, genesis_file: Path | None)
         _check_standing(standing, file)
     _make_ready(place, file, genesis_file)
     now = _bring_to_node(place, file, lambda each: _holds(each, file) and not _is_waiting(each))
-    if now is not None and now.recovery is not None and now.recovery.said.startswith("refused"):
-        raise CareTraceError("recovery.refused", now.recovery.said, exit_code=Exit.REFUSED)
+    if now is not None and now.recovery is not msgspec.UNSET and now.recovery.is_.startswith("refused"):
+        raise CareTraceError("recovery.refused", now.recovery.is_, exit_code=Exit.REFUSED)
     after = f"the node is in epoch {now.epoch}" if now else f"now: caretrace start {home_option(place.path)}"
     answer = _answer_of(file, place.reopening_file, after)
     return Answer(answer.fields | {"home": str(place.path), "epoch": now.epoch if now else None}, answer.text)
 
 
-def _is_waiting(standing: NodeStanding) -> bool:
-    return standing.recovery is not None and standing.recovery.said == "waits for signatures"
+def _is_waiting(standing: Status) -> bool:
+    return standing.recovery is not msgspec.UNSET and standing.recovery.is_ == "waits for signatures"
 
 
 def _make_ready(home: Home, file: ReopeningFile, genesis_file: Path | None) -> None:
@@ -503,21 +483,6 @@ def _load_notes(path: Path) -> _Notes:
 # --- The draft --------------------------------------------------------------------------------------------------------
 
 
-class _Peer(msgspec.Struct):
-    name: str
-    connected: bool
-
-
-class _Standing(NodeStanding, kw_only=True):
-    peers: list[_Peer]
-
-
-class _Head(msgspec.Struct):
-    header: Hex
-    result: Hex
-    certificate: Hex | None
-
-
 @recover.command(
     "draft",
     example="caretrace members recover draft --without west --new-keys east/card.json --home /var/lib/caretrace",
@@ -554,11 +519,11 @@ def draft(
     first.
     """
     genesis, epochs = session.genesis, session.epochs
-    head = session.node.get("/v1/state/00", _Head, proof="true")
-    if head.certificate is None:
+    head = session.node.get("/v1/state/00", StateValue, proof="true")
+    if not (head.header and head.result and head.certificate):
         detail = "the network has no certified block yet, so there is nothing to recover"
         raise CareTraceError("recovery.too_early", detail, hint="found the network again: caretrace found CARD...")
-    header, result = HEADER.decode(bytes.fromhex(head.header)), RESULT.decode(bytes.fromhex(head.result))
+    header, result = HEADER.decode(from_hex(head.header)), RESULT.decode(from_hex(head.result))
     new = {card.name: card for card in map(load_card, cards)}
     ended = epochs.newest
     after = _next_set(ended, gone, new)
@@ -574,7 +539,7 @@ def draft(
         keys=tuple(_new_keys(new[name]) for name in sorted(new)),
         allow_fewer=allow_fewer,
     )
-    standing = session.node.get("/v1/status", _Standing)
+    standing = status_of(session)
     _check_reached(standing, named, kept)
     least = genesis.parameters.validators_min
     if len(after.validators) < least and not allow_fewer:
@@ -582,7 +547,7 @@ def draft(
         detail = f"{count} validators would be left, but this network requires {least}"
         hint = f"--allow-fewer-than-four; of {tolerance(count, after.engine)}"
         raise CareTraceError("network.too_few_validators", detail, hint=hint)
-    link = ReopenedLink(header, result, CERTIFICATE.decode(bytes.fromhex(head.certificate)), named, (), ())
+    link = ReopenedLink(header, result, CERTIFICATE.decode(from_hex(head.certificate)), named, (), ())
     epochs.check_draft(link)
     file = ReopeningFile(epochs, link, genesis)
     try:
@@ -624,7 +589,7 @@ def _check_card(session: Session, card: Card, validator: Validator) -> None:
         raise CareTraceError("recovery.other_organisation", detail, hint=hint)
 
 
-def _check_reached(standing: _Standing, named: Reopening, kept: Sequence[str]) -> None:
+def _check_reached(standing: Status, named: Reopening, kept: Sequence[str]) -> None:
     reached = {standing.member, *(peer.name for peer in standing.peers if peer.connected)}
     names, new = [each.name for each in named.validators.validators], {each.name for each in named.keys}
     away = [name for name in names if name not in reached and name not in new and name not in kept]
@@ -632,7 +597,7 @@ def _check_reached(standing: _Standing, named: Reopening, kept: Sequence[str]) -
         detail = f"{standing.member} cannot reach {', '.join(away)}, which would have to vote"
         hint = f"--without {away[0]}, or --new-keys with its new card, or --keep {away[0]} if it will come back"
         raise CareTraceError("recovery.not_reached", detail, hint=hint)
-    there = sum(name in reached or name in new for name in names) - standing.lacks_vote_in(named)
+    there = sum(name in reached or name in new for name in names) - _lacks_vote(standing, named)
     needed = named.validators.quorum
     if there < needed:
         detail = f"{needed} of {len(names)} validators must agree, but only {there} would be available"

@@ -19,7 +19,7 @@ from cli.command import Answer, Noun
 from cli.layout import facts, table
 from cli.local_time import Zone, hospital_zone, local_time, with_local_times
 from cli.options import concerned, reading, user_name, with_options
-from cli.own_log import answer_list, delivered_days, fetch_list
+from cli.own_log import answer_list, delivered_days, fetch_list, id_of, look_in
 from cli.summary import Mark, counted
 from cli.times import SINCE, UP_TO
 from cli.trail_forms import as_csv, as_spreadsheet, settle
@@ -221,9 +221,7 @@ def patient(session: Session, words: Sequence[str], form: str, by: str, **flags:
     }
     query = between(flags["from_s"], flags["until_s"])
     whole, line = fetch_list(session, f"{OFFICER}/looks", query | whose), "".join(flags["line"].lower().split())
-    whole.entries = [
-        each for each in with_marks(whole.entries) if (each.get("line") or each["transaction"]).startswith(line)
-    ]
+    whole.entries = [each for each in with_marks(whole.entries) if id_of(look_in(each)).startswith(line)]
     listed = answer_list(session, whole, form, is_unfolded=flags["unfold"] or bool(line))
     if line:
         listed = replace(listed, note=f"{listed.note}\nThis lists only accesses with the number {line}.".strip())

@@ -13,6 +13,7 @@ import click
 import msgspec
 from msgspec.structs import replace
 
+from caretrace.answers.officer import StoredTables
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.session import Session
 from cli.command import Answer, Verb
@@ -39,11 +40,6 @@ _ANOTHER = EventError("number", "the hospital knows it with another name or birt
 
 _Refusals = dict[tuple[str, str], list[Any]]
 """For each element and reason: the number of rows, and where the first one is."""
-
-
-class _StoredRows(msgspec.Struct):
-    refused: list[str]
-    shortened: list[str] = []
 
 
 @click.command(
@@ -173,17 +169,17 @@ def _join_departments(rows: Sequence[TableRow]) -> list[TableRow]:
     return list(joined.values())
 
 
-def _send_rows(session: Session, kind: str, rows: Sequence[TableRow], *, replaces: bool) -> _StoredRows:
+def _send_rows(session: Session, kind: str, rows: Sequence[TableRow], *, replaces: bool) -> StoredTables:
     """Store rows. Return the node's answers as one."""
     refused, shortened, done = list[str](), list[str](), 0
     with Progress("stored", "rows") as progress:
         for batch in _batches(_by_birth(rows)):
             body = {kind: batch, "replace": kind if replaces and not done else ""}
-            stored = session.node.post(f"{OFFICER}/tables", body, _StoredRows)
+            stored = session.node.post(f"{OFFICER}/tables", body, StoredTables)
             refused += stored.refused
             shortened += stored.shortened
             progress.tell(done := done + len(batch), len(rows))
-    return _StoredRows(refused, shortened)
+    return StoredTables(refused=refused, shortened=shortened)
 
 
 def _by_birth(rows: Sequence[TableRow]) -> list[TableRow]:

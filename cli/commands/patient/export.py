@@ -14,9 +14,10 @@ import click
 import msgspec
 
 from caretrace.answers.gaps import RecordGap
+from caretrace.answers.record import Record
 from caretrace.client import trail_lines
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Json
+from caretrace.client.http import Json, as_answer
 from caretrace.client.lookup import find_did, person_of
 from caretrace.client.many_reads import ManyReads, WantedRecord
 from caretrace.client.record_lists import fields_of, list_records, notes_on, wait_for_ehrs, will_pass
@@ -104,13 +105,14 @@ class ExportedFile:
         Raises:
             CareTraceError: the node cannot show its log, or the log does not match its seals.
         """
-        pages, _, fields = fetch_repeats(self._session, self._patient, {})
-        if fields["entries"] or fields["lost_seals"]:
+        found = fetch_repeats(self._session, self._patient, {})
+        pages = found.pages
+        if found.openings or pages[0].lost:
             name = f"repeats/{pages[0].member}"
             (self._folder / "repeats").mkdir(mode=0o700, exist_ok=True)
             write_private(self._folder / f"{name}.proof", msgspec.json.encode(pages), replace=True)
-            self._write_json(f"{name}.json", fields)
-        return len(fields["entries"])
+            self._write_json(f"{name}.json", found.fields)
+        return len(found.openings)
 
     def write_looks(self, lines: list[Json]) -> tuple[int, CareTraceError | None]:
         """Write the one list of who looked, with the proofs of the hospitals' logs. ``lines`` is the verified trail.
@@ -200,7 +202,7 @@ class ExportedFile:
     def _shown(self) -> dict[str, Json]:
         """Return what the ledger says of each of the patient's records."""
         listed = list_records(self._session, self._patient, **own_query(self._session, self._key, self._patient))
-        return {record["record"]: record for record in listed.records}
+        return {as_answer(each, Record).record: each for each in listed.records}
 
     def _is_here(self, record: Json | None) -> bool:
         if not record or not record["file"]:

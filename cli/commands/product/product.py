@@ -16,6 +16,7 @@ import click
 import msgspec
 
 from caretrace.answers import product as answers
+from caretrace.answers.epcis import CaptureJob, CaptureResult, CaptureStart
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, as_answer, from_hex, part_of
 from caretrace.client.lookup import ask, find_did, find_id, said_long_ago
@@ -176,7 +177,7 @@ def show_lot(session: Session, gtin: str, lot: str) -> Answer:
     were recalled, expired or in quarantine when the ledger learned of it.
     """
     found, fields = ask(session, operations.LOT, operations.OneLot(gtin, lot))
-    return Answer(fields, facts(fields.items())).summarised(lambda: _lot_summary(session, found, fields))
+    return Answer(fields, facts(fields.items())).summarised(lambda: _lot_summary(session, found))
 
 
 def _step_words(step: answers.PackStep) -> str:
@@ -191,7 +192,18 @@ def _step_words(step: answers.PackStep) -> str:
     return f"{words}; it came back" if step.came_back else words
 
 
-def _lot_summary(session: Session, lot: answers.LotStatus, fields: Json) -> Summary:
+def _lot_here(session: Session, here: answers.LotHere) -> str:
+    about = {
+        "recalled of these": here.recalled_packs,
+        "their serials": here.recalled,
+        "given to": list(map(session.wallet.shown, here.patients)),
+        "possibly recalled in": list(map(session.wallet.shown, here.possibly)),
+        "issued to": here.wards,
+    }
+    return facts([("packs here", here.held), *((name, value or None) for name, value in about.items())])
+
+
+def _lot_summary(session: Session, lot: answers.LotStatus) -> Summary:
     """Say whether a lot is recalled. Only some packs of it may be, and ``here`` lists this member's."""
     name = f"Lot {lot.lot} of {lot.gtin}"
     recall = (
@@ -199,9 +211,8 @@ def _lot_summary(session: Session, lot: answers.LotStatus, fields: Json) -> Summ
         if lot.recalled_at
         else ""
     )
-    here = session.wallet.named(fields.get("here") or {})
     parts = [
-        facts((f"here: {key}", value) for key, value in here.items() if value != []),
+        _lot_here(session, lot.here) if lot.here else "",
         table(
             ["MEMBER", "HOLDS", "DISPENSED"],
             ([each.member, each.held, each.dispensed] for each in lot.holders or ()),
@@ -942,10 +953,18 @@ def statement(session: Session, pack: One, addresses: tuple[str, ...], **product
         raise usage_error(f"{bad!r} names no address", "--address 'MEMBER=NAME, STREET, CITY'")
     shown = session.node.get(pack.path, answers.PackVerdict, proof=False, exp=pack.expiry)
     steps = ask(session, operations.TRACE, operations.OnePack(pack.gtin, pack.serial or ""))[0].history
-    names = ("time", "from", "to", "documents", "transaction")
     # Goods that were sent back, or not accepted in time, have not changed hands.
     changed = [step for step in steps if step.action == "shipped" and not step.came_back]
-    transfers = [{name: msgspec.to_builtins(step).get(name) for name in names} for step in changed]
+    transfers = [
+        {
+            "time": step.time,
+            "from": step.from_ or None,
+            "to": step.to or None,
+            "documents": None if step.documents is msgspec.UNSET else step.documents,
+            "transaction": step.transaction,
+        }
+        for step in changed
+    ]
     information = {name: product[name] for name in _NOT_ON_LEDGER} | {
         "ndc": gs1.national_drug_code(pack.gtin),
         "gtin": shown.gtin,
@@ -957,12 +976,9 @@ def statement(session: Session, pack: One, addresses: tuple[str, ...], **product
         "numberOfContainers": 1,
         "addresses": {member: address.strip() for member, _, address in pairs},
     }
-    if transfers:
-        information |= {
-            "transactionDate": transfers[-1]["time"],
-            "from": transfers[-1]["from"],
-            "to": transfers[-1]["to"],
-        }
+    if changed:
+        last = changed[-1]
+        information |= {"transactionDate": last.time, "from": last.from_ or None, "to": last.to or None}
     fields = {
         "information": information,
         "history": transfers,
@@ -971,11 +987,11 @@ def statement(session: Session, pack: One, addresses: tuple[str, ...], **product
     }
     missing = [option for name, option in _NOT_ON_LEDGER.items() if product[name] is None]
     note = f"the law also requires details that the ledger does not have: {', '.join(missing)}" if missing else ""
-    return Answer(fields, _statement_text(information, transfers), note)
+    return Answer(fields, _statement_text(information, changed), note)
 
 
-def _statement_text(information: Json, transfers: list[Json]) -> str:
-    rows = [[each["time"], each["from"], each["to"], ", ".join(each["documents"] or [])] for each in transfers]
+def _statement_text(information: Json, transfers: list[answers.PackStep]) -> str:
+    rows = [[each.time, each.from_, each.to, each.documents] for each in transfers]
     return "\n".join(
         (
             "TRANSACTION INFORMATION",
@@ -995,23 +1011,9 @@ def _statement_text(information: Json, transfers: list[Json]) -> str:
 _ASK_EVERY_S = 0.1
 
 
-class _CaptureJob(msgspec.Struct):
-    capture: str = msgspec.field(name="captureID")
-
-
-class _Event(msgspec.Struct, omit_defaults=True):
-    status: str
-    event: str | None = msgspec.field(default=None, name="eventID")
-    transactions: list[str] = []
-    code: str | None = None
-    detail: str | None = None
-
-
-class _Job(msgspec.Struct):
-    running: bool
-    done: int
-    total: int
-    events: list[_Event]
+def _event_fields(event: CaptureResult) -> Json:
+    more = {"eventID": event.event_id, "transactions": event.transactions, "code": event.code, "detail": event.detail}
+    return {"status": event.status} | {name: value for name, value in more.items() if value}
 
 
 @product.command("capture", example="caretrace product capture shipments.json --node maker")
@@ -1025,14 +1027,14 @@ def capture(session: Session, file: Path) -> Answer:
     """
     with file.open("rb") as content:
         size_bytes = file.stat().st_size
-        started = session.node.upload("/epcis/capture", content, size_bytes, _CaptureJob).capture
+        started = session.node.upload("/epcis/capture", content, size_bytes, CaptureStart).capture_id
     if not session.waits:
         return Answer({"capture": started}, started)
     job = _finished(session, started)
     counts = {
         status: sum(event.status == status for event in job.events) for status in ("captured", "known", "refused")
     }
-    events: list[dict[str, Any]] = [msgspec.to_builtins(event) for event in job.events]
+    events = [_event_fields(event) for event in job.events]
     refused = [
         [str(place), event.code, event.detail] for place, event in enumerate(job.events) if event.status == "refused"
     ]
@@ -1048,11 +1050,11 @@ def capture(session: Session, file: Path) -> Answer:
     return Answer({"capture": started} | counts | {"events": events}, text, exit_code=exit_code)
 
 
-def _finished(session: Session, capture_id: str) -> _Job:
+def _finished(session: Session, capture_id: str) -> CaptureJob:
     deadline, done = time.monotonic() + session.timeout_s, 0
     with Progress("captured", "events") as progress:
         while True:
-            job = session.node.get(f"/epcis/capture/{capture_id}", _Job)
+            job = session.node.get(f"/epcis/capture/{capture_id}", CaptureJob)
             if not job.running:
                 return job
             progress.tell(job.done, job.total)

@@ -19,13 +19,13 @@ import msgspec
 from caretrace.answers.record import (
     Correction,
     Erasure,
+    FiledRecord,
     HolderAnswer,
     MisfiledPage,
     MisfiledRecord,
     MixedUpRecord,
     MixedUpRecords,
     Record,
-    RecordReader,
     RightFiling,
     StoredFiling,
     UnreadableRecord,
@@ -34,7 +34,7 @@ from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, as_answer, from_hex, part_of
 from caretrace.client.lookup import ask, entries_of, fetch_state_receipt, find_did, find_dids, find_id, member_named
 from caretrace.client.provisions import category, sensitivity
-from caretrace.client.records import Deposited, deposit, follow_move, registered, upload
+from caretrace.client.records import deposit, follow_move, registered, upload
 from caretrace.client.sending import seal_text
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
@@ -165,7 +165,7 @@ def add(
     with path.open("rb") as file:
         deposited = deposit(session, file, find_did(session, who), filed.categories, filed.labels, filed.days, **more)
     if not deposited.transaction:
-        return Answer({"record": deposited.record}, deposited.record, "it was added again before")
+        return Answer({"record": deposited.record or None}, deposited.record or "", "it was added again before")
     # Wait the full time for the commit, however long the upload took.
     added = answer(
         session, deposited.transaction, time.monotonic(), lambda receipt: {"record": registered(receipt, deposited).id}
@@ -438,7 +438,7 @@ def amend(
     if path is None:
         if not topics or code or sensitivities or days:
             raise usage_error("name the corrected file", "FILE, or --not-about CODE alone")
-        deposited = session.node.send(f"/v1/records/{quote(record)}/refile", Deposited, not_about=topics, by=by)
+        deposited = session.node.send(f"/v1/records/{quote(record)}/refile", FiledRecord, not_about=topics, by=by)
     else:
         query = {
             "amends": record,
@@ -458,7 +458,9 @@ def amend(
         time.monotonic(),
         lambda receipt: {"record": registered(receipt, deposited).id, "amends": record},
     )
-    return replace(amended, note="\n".join(filter(None, (amended.note, *deposited.notes))))
+    return replace(
+        amended, note="\n".join(filter(None, (amended.note, *(f"guessed: {each}" for each in deposited.guesses))))
+    )
 
 
 def _topic(code: str) -> str:
@@ -634,12 +636,13 @@ def correction(session: Session, record_id: str, who: str | None) -> Answer:
         # The node may have decrypted what this key cannot, such as the words of another delegate.
         opened = _reasons(session, asked, who)
         fields |= {name: words for name, words in opened.items() if words is not None}
+        asked = as_answer(fields, Correction)
     about = {
         "asked by": session.wallet.shown(asked.requested_by),
-        "what is wrong": fields.get("reason"),
+        "what is wrong": asked.reason or None,
         "corrected by": asked.correction,
         "refused": asked.refused,
-        "because": fields.get("refusal_reason"),
+        "because": asked.refusal_reason or None,
     }
     sentence = f"The request to correct {short(asked.record)} is {asked.status}."
     return Answer(fields, facts(session.wallet.named(fields).items())).said(
@@ -777,12 +780,12 @@ def _refile(session: Session, records: Sequence[_MisfiledRecord], query: dict[st
     transactions = []
     for each in records:
         try:
-            made = session.node.send(f"/v1/records/{quote(each.record)}/refile", Deposited, **query)
+            made = session.node.send(f"/v1/records/{quote(each.record)}/refile", FiledRecord, **query)
         except CareTraceError as error:
             _note_failure(each, error)
             continue
-        each.corrected_by = made.record if made.transaction else None
-        transactions.append((each, made.transaction))
+        each.corrected_by = made.record or None if made.transaction else None
+        transactions.append((each, made.transaction or ""))
     for each, transaction in transactions:
         if session.waits and transaction:
             try:
@@ -1071,11 +1074,13 @@ def _holder_words(holder: HolderAnswer, *, is_asked: bool) -> str:
 def answer_erasure(wallet: Wallet, shown: Json) -> Answer:
     """Answer with an erasure, as a node shows it or as a certificate proves it."""
     lists = {"holders", "readers"}
-    holders, readers = part_of(shown, "holders", list[HolderAnswer]), part_of(shown, "readers", list[RecordReader])
+    # A certificate names neither the patient nor the request.
+    erasure = as_answer({"patient": "", "transaction": None} | shown, Erasure)
+    holders, readers = erasure.holders, erasure.readers or []
     answers = [
         [
             each.member,
-            _holder_words(each, is_asked=shown.get("requested") is not None),
+            _holder_words(each, is_asked=erasure.requested is not None),
             each.destroyed,
             each.basis,
             each.until,
@@ -1092,16 +1097,23 @@ def answer_erasure(wallet: Wallet, shown: Json) -> Answer:
         for each in readers
     ]
     about = wallet.named({name: value for name, value in shown.items() if name not in lists})
-    status = about["status"].replace("-", " ")
-    needed = ("valid", "patient", "requested", "missing", "never_answered", "file")
-    body = facts((name, about.get(name) or None) for name in needed)
+    status = erasure.status.replace("-", " ")
+    needed = {
+        "valid": shown.get("valid"),
+        "patient": wallet.shown(erasure.patient),
+        "requested": erasure.requested,
+        "missing": erasure.missing,
+        "never answered": erasure.never_answered,
+        "file": shown.get("file"),
+    }
+    body = facts((name, value or None) for name, value in needed.items())
     tables = (
         table(["HOLDER", "ANSWER", "DESTROYED", "KEPT BECAUSE OF", "UNTIL"], answers, "no member holds it"),
         table(["READ BEFORE", "BY", "AT", "FOR"], read, "nobody had read it")
         + whom_to_ask(msgspec.to_builtins(readers)),
     )
     said = Answer(shown, facts(about.items())).said(
-        f"The erasure of {short(about['record'])}: {status}.",
+        f"The erasure of {short(erasure.record)}: {status}.",
         body=body,
         mark=Mark.GOOD if status == "complete" else Mark.WARNING,
     )

@@ -16,8 +16,9 @@ from typing import Any, NamedTuple, TypeVar
 import click
 import msgspec
 
+from caretrace.answers.record import FiledRecord, FiledRecords
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.http import Hex
+from caretrace.client.http import Json, part_of
 from caretrace.client.lookup import find_did, find_id
 from caretrace.client.session import Session
 from caretrace.client.writing import await_commit
@@ -83,13 +84,13 @@ T = TypeVar("T")
 
 # --- caretrace record import ------------------------------------------------------------------------------------------
 
-_Row = dict[str, Any]
 # A node reads a whole batch into memory.
 _PARCEL_BYTES_MAX = 8 << 20
 _SINGLE_RECORDS_MAX = 16
 _AGAIN = "run the command again: it does not add a record twice"
 _NEW = "new"
 _NOW = {"same": "was here", "older": "a later version is here", "erased": "erased by the patient", "ask": "question"}
+_AMENDS = {"corrected": "corrects", "withdrawn": "withdraws"}
 _COUNTED_AS = {
     "corrects": "corrections",
     "withdraws": "withdrawn",
@@ -100,27 +101,41 @@ _COUNTED_AS = {
 }
 
 
-class _FilingResult(msgspec.Struct, kw_only=True):
-    """The node's answer about one entry. ``POST /v1/records`` explains it."""
+class _Row(NamedTuple):
+    """An entry of the file by its number, and what the node has made of it."""
 
-    answer: str
-    record: str | None = None
-    first: str = ""
-    transaction: Hex = ""
-    amends: str | None = None
-    moved_from: str | None = None
-    why: str = ""
-    candidates: list[str] = []
-    inherited: list[str] = []
-    guesses: list[str] = []
+    entry: int
+    resource: "Resource"
+    made: FiledRecord
 
+    @property
+    def name(self) -> str:
+        return f"entry {self.entry}, {self.resource.title}"
 
-class _FilingResults(msgspec.Struct):
-    records: list[_FilingResult]
+    @property
+    def now(self) -> tuple[str, str]:
+        """What came of it, and the other record that these words are about."""
+        made = self.made
+        if made.amends:
+            return _AMENDS.get(made.answer, "is filed more strictly than"), made.amends
+        return ("moved from", made.moved_from) if made.moved_from else (_NOW.get(made.answer, "added"), "")
 
-
-class _Pairings(msgspec.Struct):
-    pairings: list[dict[str, Any]]
+    @property
+    def fields(self) -> Json:
+        made = self.made
+        return {
+            "entry": self.entry,
+            "record": made.record or None,
+            "transaction": made.transaction or None,
+            "amends": made.amends or None,
+            "answer": made.answer,
+            "why": made.why,
+            "candidates": made.candidates or [],
+            "moved_from": made.moved_from or None,
+            "inherited": made.inherited or [],
+            **_filed_fields(self.resource),
+            "guesses": (*self.resource.filed.guesses, *{NOT_COMPARED}.intersection(made.guesses)),
+        }
 
 
 class _Sending(NamedTuple):
@@ -170,7 +185,7 @@ def import_bundle(
     The hospital remembers which numbers a patient has in its files. It refuses a file with another patient's number.
     """
     patient, bundle = find_did(session, who), read_file(path)
-    query: _Row = {"patient": patient, "system": system, "by": by} | again_query(session, again, basis)
+    query: Json = {"patient": patient, "system": system, "by": by} | again_query(session, again, basis)
     sending = _Sending(
         query, dict(_parse_answer(session, each, len(bundle.resources) + len(bundle.withdrawn)) for each in answers)
     )
@@ -180,11 +195,12 @@ def import_bundle(
     left_out = sorted({label for resource in bundle.resources for label in resource.left_out})
     rows: list[_Row] = []
     if dry_run:
-        rows += [_filed_fields(resource) | {"record": None, "transaction": None} for resource in bundle.resources]
+        records = [_filed_fields(resource) | {"record": None, "transaction": None} for resource in bundle.resources]
     else:
         with _telling(rows), Progress("handed in", "entries") as progress:
             _add(session, bundle, sending, rows, progress)
-    fields = {"patient": patient, "records": rows, "labels_left_out": left_out, "dry_run": dry_run}
+        records = [row.fields for row in rows]
+    fields = {"patient": patient, "records": records, "labels_left_out": left_out, "dry_run": dry_run}
     fields["withdrawn"] = [_filed_fields(resource) for resource in bundle.withdrawn]
     fields["unconfirmed_person"] = bundle.person if compared.is_unconfirmed else None
     notes += _notes(bundle, left_out)
@@ -192,9 +208,9 @@ def import_bundle(
         return Answer(
             fields, show_plan([(resource.title, resource.filed) for resource in bundle.resources]), "\n".join(notes)
         )
-    shown = [[row["record"], ", ".join(row["categories"]), _now(row)] for row in rows]
-    questions = [row for row in rows if row["answer"] == "ask"]
-    notes += [f"entry {row['entry']}, {row['title']}: {NOT_COMPARED}" for row in rows if NOT_COMPARED in row["guesses"]]
+    shown = [[row.made.record, row.resource.filed.categories, " ".join(row.now).strip()] for row in rows]
+    questions = [row for row in rows if row.made.answer == "ask"]
+    notes += [f"{row.name}: {NOT_COMPARED}" for row in rows if NOT_COMPARED in row.made.guesses]
     notes += _open_points(rows, _import_command())
     text = table(["RECORD", "CATEGORY", "NOW"], shown, "no clinical resources")
     done = Answer(fields | {"questions": len(questions)}, text, "\n".join(notes), Exit.ERROR if questions else Exit.OK)
@@ -203,13 +219,12 @@ def import_bundle(
 
 def _summary(patient: str, rows: Sequence[_Row]) -> Summary:
     """Count the entries by their main category, and by what came of them."""
-    results = [_now(row).removesuffix(f" {row['amends'] or row['moved_from']}") for row in rows]
-    results = [_COUNTED_AS.get(each, each) for each in results]
-    counts, totals = Counter(zip((row["categories"][0] for row in rows), results, strict=True)), Counter(results)
+    results = [_COUNTED_AS.get(row.now[0], row.now[0]) for row in rows]
+    counts, totals = Counter(zip((row.resource.category for row in rows), results, strict=True)), Counter(results)
     kinds, columns = sorted({kind for kind, _ in counts}), sorted(totals, key=lambda each: (each != "added", each))
     lines = [[kind, *(counts[kind, each] or None for each in columns)] for kind in kinds]
     sentence = f"Added {totals['added']:,} of {counted(len(rows), 'entry', 'entries')} as new records of {patient}."
-    mark = Mark.WARNING if not rows or any(row["answer"] in ("ask", "erased") for row in rows) else Mark.GOOD
+    mark = Mark.WARNING if not rows or any(row.made.answer in ("ask", "erased") for row in rows) else Mark.GOOD
     return Summary(sentence, body=table(["CATEGORY", *map(str.upper, columns)], lines, ""), mark=mark)
 
 
@@ -246,12 +261,12 @@ def _add(session: Session, bundle: "PatientBundle", sending: _Sending, rows: lis
                 await_commit(session, made.transaction, time.monotonic())
                 is_permitted = True
             resource = resources[place]
-            records |= dict.fromkeys(filter(None, (resource.url, resource.facts.address.name)), made.first)
+            records |= dict.fromkeys(filter(None, (resource.url, resource.facts.address.name)), made.first or "")
             if made.answer != "nothing":
-                rows.append(by_content.setdefault(resource.content, _row(place + 1, resource, made)))
+                rows.append(by_content.setdefault(resource.content, _Row(place + 1, resource, made)))
         progress.tell(len(rows), len(resources))
     rows[:] = [by_content[each.content] for each in resources if each.content in by_content]
-    for transaction in dict.fromkeys(row["transaction"] for row in rows):
+    for transaction in dict.fromkeys(row.made.transaction for row in rows):
         if session.waits and transaction:
             await_commit(session, transaction, time.monotonic())
 
@@ -260,8 +275,9 @@ def _pairings(session: Session, resources: Sequence["Resource"], sending: _Sendi
     """Let the node see the whole file first: entries that lie side by side are different records."""
     body = msgspec.msgpack.encode([msgspec.Raw(each.packed_facts) for each in resources])
     query = {name: sending.query[name] for name in ("patient", "system")}
-    found = session.node.upload("/v1/record-pairings", BytesIO(body), len(body), _Pairings, **query).pairings
-    return _for_each(found, resources)
+    found = session.node.upload("/v1/record-pairings", BytesIO(body), len(body), Json, **query)
+    # The command does not read them. It hands each one back with its entry.
+    return _for_each(part_of(found, "pairings", list[Json]), resources)
 
 
 def _parcels(resources: Sequence["Resource"], count_max: Callable[[], int]) -> Iterator[list[int]]:
@@ -285,27 +301,27 @@ def _stated(resource: "Resource", records: dict[str, str], answer: str | None) -
     return stated | {"links": links} | ({"new": True} if answer == _NEW else {"record": answer or ""})
 
 
-def _send(session: Session, stated: list[dict[str, Any]], sending: _Sending) -> list[_FilingResult]:
+def _send(session: Session, stated: list[dict[str, Any]], sending: _Sending) -> list[FiledRecord]:
     content = stated[0]["content"]
     if len(content) <= _PARCEL_BYTES_MAX:
         body = msgspec.msgpack.encode(stated)
         query = sending.query | {"several": "true", "go_on": "true"}
         return _for_each(
-            session.node.upload("/v1/records", BytesIO(body), len(body), _FilingResults, **query).records, stated
+            session.node.upload("/v1/records", BytesIO(body), len(body), FiledRecords, **query).records, stated
         )
     # A batch cannot hold such a large resource. So it has its own request, where a question is a refusal.
     query = {name: value or None for name, value in stated[0].items() if name not in ("content", "links", "pairing")}
     try:
         return [
             session.node.upload(
-                "/v1/records", BytesIO(content), len(content), _FilingResult, **sending.query, **query, once="true"
+                "/v1/records", BytesIO(content), len(content), FiledRecord, **sending.query, **query, once="true"
             )
         ]
     except CareTraceError as error:
         answer = {"record.unclear": "ask", "record.erased": "erased", "record.withdrawn": "nothing"}.get(error.code)
         if answer is None:
             raise
-        return [_FilingResult(answer=answer, why=error.message)]
+        return [FiledRecord(answer=answer, why=error.message)]
 
 
 def _for_each(answers: list[T], asked: Sized) -> list[T]:
@@ -314,20 +330,6 @@ def _for_each(answers: list[T], asked: Sized) -> list[T]:
             "node.bad_answer", "the node answered for another number of records", exit_code=Exit.UNVERIFIED
         )
     return answers
-
-
-def _row(entry: int, resource: "Resource", made: _FilingResult) -> _Row:
-    row: _Row = {"entry": entry, "record": made.record, "transaction": made.transaction or None, "amends": made.amends}
-    row |= {"answer": made.answer, "why": made.why, "candidates": made.candidates, "moved_from": made.moved_from}
-    row |= {"inherited": made.inherited} | _filed_fields(resource)
-    return row | ({"guesses": (*row["guesses"], NOT_COMPARED)} if NOT_COMPARED in made.guesses else {})
-
-
-def _now(row: _Row) -> str:
-    if row["amends"]:
-        verb = {"corrected": "corrects", "withdrawn": "withdraws"}.get(row["answer"], "is filed more strictly than")
-        return f"{verb} {row['amends']}"
-    return f"moved from {row['moved_from']}" if row["moved_from"] else _NOW.get(row["answer"], "added")
 
 
 def _import_command() -> str:
@@ -341,18 +343,20 @@ def _import_command() -> str:
 def _open_points(rows: Sequence[_Row], command: str) -> list[str]:
     """List the entries that were left out, each with the command that adds it."""
     notes = []
-    for row in (row for row in rows if row["answer"] == "erased"):
-        notes.append(f"entry {row['entry']}, {row['title']}, was not added: {row['why']}")
-        notes.append(f"  if a law requires it: {command} --again {row['record'] or 'RECORD'} --basis LAW")
-    questions = [row for row in rows if row["answer"] == "ask"]
+    for row in (row for row in rows if row.made.answer == "erased"):
+        notes.append(f"{row.name}, was not added: {row.made.why}")
+        notes.append(f"  if a law requires it: {command} --again {row.made.record or 'RECORD'} --basis LAW")
+    questions = [row for row in rows if row.made.answer == "ask"]
     for row in questions:
-        notes.append(f"entry {row['entry']}, {row['title']}, was not added: {row['why']}")
-        notes += [f"  if it is {each}: {command} --answer {row['entry']}={each}" for each in (*row["candidates"], _NEW)]
+        notes.append(f"{row.name}, was not added: {row.made.why}")
+        notes += [
+            f"  if it is {each}: {command} --answer {row.entry}={each}" for each in (*(row.made.candidates or ()), _NEW)
+        ]
     return notes + ([f"{len(questions)} question{'s' * (len(questions) > 1)}"] if questions else [])
 
 
-def _filed_fields(resource: "Resource") -> _Row:
-    about: _Row = {"type": resource.type, "title": resource.title, "source": resource.source}
+def _filed_fields(resource: "Resource") -> Json:
+    about: Json = {"type": resource.type, "title": resource.title, "source": resource.source}
     about |= {"lacks_medicine": True} if resource.lacks_medicine else {}
     return about | show_filed(resource.filed)
 
@@ -401,7 +405,7 @@ def _with_records(error: CareTraceError, rows: Sequence[_Row]) -> CareTraceError
     if rows:
         error.message += f"; {len(rows)} records were sent before and may still be added"
         error.hint = error.hint or _AGAIN
-        error.facts = {"records": rows}
+        error.facts = {"records": [row.fields for row in rows]}
     return error
 
 

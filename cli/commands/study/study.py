@@ -242,7 +242,9 @@ def describe(session: Session, study_id: str, **given: str | None) -> Answer:
     fields = session.node.post(
         f"/v1/studies/{quote(find_id(session, IdKind.STUDY, study_id))}/description", texts, Json
     )
-    text = facts((name, fields.get(name)) for name in ("study", *given))
+    saved = as_answer(fields, Study)
+    now = {"study": saved.study, "title": saved.title, "summary": saved.summary, "contact": saved.contact}
+    text = facts((name, now[name]) for name in ("study", *given))
     return Answer(fields, text).said("The description is saved.", body=text)
 
 
@@ -429,9 +431,16 @@ def enrolled(session: Session, study_id: str, who: str | None) -> Answer:
         }
         sentence = f"{session.wallet.shown(part.patient)} {verb} part in {short(part.study)}."
         return Answer(fields, facts(fields.items())).said(sentence, body=facts(about.items()), mark=None)
-    found, known = ask(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
-    names = ("study", "version", "status", "participants", "participants_below", "participants_estimated", "enrolling")
-    fields = {name: known.get(name) for name in names}
+    found, _ = ask(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
+    fields = {
+        "study": found.study,
+        "version": found.version,
+        "status": found.status,
+        "participants": found.participants,
+        "participants_below": found.participants_below,
+        "participants_estimated": found.participants_estimated,
+        "enrolling": msgspec.to_builtins(found.enrolling),
+    }
     count = f"fewer than {found.participants_below}" if found.participants_below else found.participants or 0
     details = found.status, f"version {found.version}", "still enrolling" if found.enrolling else ""
     return Answer(fields, facts(fields.items()), _ESTIMATED if found.participants_estimated else "").said(
