@@ -9,6 +9,7 @@ import pty
 import re
 import shlex
 import subprocess
+import termios
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -98,7 +99,8 @@ class Reader:
     def _renew(self, command: Prompted, line: str, expected: str) -> str:
         """Run a line in a terminal. If it ends as expected, show its output in the page."""
         screen, terminal = pty.openpty()
-        environment = {**self.environment, "COLUMNS": str(COLUMNS), "NO_COLOR": "1"}
+        termios.tcsetwinsize(terminal, (24, COLUMNS))
+        environment = {**self.environment, "NO_COLOR": "1"}
         streams: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": terminal, "stderr": terminal}
         printed = b""
         with subprocess.Popen(["bash", "-ec", line], cwd=self.folder, env=environment, **streams) as process:
