@@ -3,11 +3,48 @@
 from collections import Counter
 from collections.abc import Collection, Iterable
 from itertools import combinations, permutations
+from pathlib import Path
+from typing import Self
+
+import msgspec
 
 from tests.simulation.years.stories.laws import LAWS
-from tests.simulation.years.stories.telling import Report
+from tests.simulation.years.stories.telling import Report, Step
 
 LISTED_MAX = 12
+
+
+class Summary(msgspec.Struct):
+    """What a search keeps of a story. ``done`` has the steps that were not refused."""
+
+    seed: int
+    breaches: list[str]
+    done: list[Step]
+    refusals: list[str]
+    decisions: dict[int, int]
+    processor_s: float
+
+    @classmethod
+    def of(cls, report: Report) -> Self:
+        done = [step for number, step in enumerate(report.steps, 1) if number not in report.refusals]
+        refusals = [f"{report.steps[number - 1].event} ({code})" for number, code in report.refusals.items()]
+        return cls(report.seed, [*map(str, report.breaches)], done, refusals, {**report.decisions}, report.processor_s)
+
+
+class Journal:
+    """A file with a line for each finished story, from which a search continues. Several processes may append."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    def read(self) -> dict[int, Summary]:
+        """Return the last summary of each seed."""
+        lines = self._path.read_bytes() if self._path.exists() else b""
+        return {each.seed: each for each in msgspec.json.Decoder(Summary).decode_lines(lines)}
+
+    def append(self, story: Summary) -> None:
+        with self._path.open("ab", buffering=0) as file:
+            file.write(msgspec.json.encode(story) + b"\n")
 
 
 class Coverage:
@@ -15,23 +52,24 @@ class Coverage:
 
     def __init__(self, events: Collection[str]) -> None:
         self.stories, self.processor_s = 0, 0.0
+        self.failed: list[int] = []
         self.events = Counter(dict.fromkeys(events, 0))
         self.pairs: set[tuple[str, str]] = set()
         self.pairs_of_one_person: set[tuple[str, str]] = set()
         self.decisions: Counter[int] = Counter()
         self.refusals: Counter[str] = Counter()
 
-    def add(self, report: Report) -> None:
-        done = [step for number, step in enumerate(report.steps, 1) if number not in report.refusals]
+    def add(self, story: Summary) -> None:
+        self.failed += [story.seed] * bool(story.breaches)
         self.stories += 1
-        self.processor_s += report.processor_s
-        self.events.update(step.event for step in done)
-        for one, other in combinations(done, 2):
+        self.processor_s += story.processor_s
+        self.events.update(step.event for step in story.done)
+        for one, other in combinations(story.done, 2):
             self.pairs.add((one.event, other.event))
             if one.person == other.person:
                 self.pairs_of_one_person.add((one.event, other.event))
-        self.decisions += report.decisions
-        self.refusals.update(f"{report.steps[number - 1].event} ({code})" for number, code in report.refusals.items())
+        self.decisions.update(story.decisions)
+        self.refusals.update(story.refusals)
 
     @property
     def idle_laws(self) -> list[int]:
@@ -49,6 +87,7 @@ class Coverage:
                 f"  refused: {_some(f'{times} x {what}' for what, times in self.refusals.most_common())}",
                 f"  {len(pairs) - len(missing)} of {len(pairs)} ordered pairs of events ran. Missing: {_some(missing)}",
                 f"  {len(self.pairs_of_one_person.intersection(pairs))} of them ran for one person",
+                f"{len(self.failed)} stories broke a law: {sorted(self.failed)}",
             ]
         )
 

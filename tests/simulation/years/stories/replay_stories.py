@@ -1,6 +1,7 @@
 """The command behind ``scripts/replay_seed --story``: lives through stories, and tells those that break a law."""
 
 import argparse
+import gc
 import math
 import os
 import sys
@@ -8,10 +9,14 @@ import time
 from functools import partial
 from itertools import takewhile
 from multiprocessing import get_context
+from pathlib import Path
 
-from tests.simulation.years.stories.coverage import Coverage
+from tests.simulation.years.stories.coverage import Coverage, Journal, Summary
 from tests.simulation.years.stories.planted import BUGS, planted
-from tests.simulation.years.stories.telling import EVENTS, LENGTH, Report, Step, live, shrink
+from tests.simulation.years.stories.telling import EVENTS, LENGTH, Step, live, shrink
+
+STORIES_PER_PROCESS = 25
+"""The caches of FastAPI keep the nodes of past stories in memory."""
 
 
 def _step(text: str) -> Step:
@@ -31,6 +36,9 @@ def _options() -> argparse.Namespace:
         "--steps", nargs="+", type=_step, metavar="STEP", help="take these steps, as a story lists them"
     )
     parser.add_argument("--bug", nargs="+", default=(), choices=BUGS, metavar="NAME", help=f"plant: {', '.join(BUGS)}")
+    parser.add_argument(
+        "--journal", type=Path, default=os.devnull, metavar="FILE", help="note each story, and skip those that passed"
+    )
     parser.add_argument("--no-shrink", action="store_true", help="tell a failed story up to its breach")
     parser.add_argument("--real", action="store_true", help="take no shortcuts; two runs may then differ")
     parser.add_argument("--trace", action="store_true", help="print all commands, answers and logs")
@@ -41,7 +49,7 @@ def _say(text: object) -> None:
     print(text, flush=True)  # noqa: T201
 
 
-def _tell(options: argparse.Namespace, deadline_s: float, seed: int) -> Report | None:
+def _tell(options: argparse.Namespace, deadline_s: float, seed: int) -> Summary | None:
     """Live through a story if there is time left. Print it if it fails, or is the only one."""
     if time.monotonic() > deadline_s:
         return None
@@ -55,23 +63,28 @@ def _tell(options: argparse.Namespace, deadline_s: float, seed: int) -> Report |
         _say("\n".join(told.trace))
     if report.breaches or options.count == 1:
         _say(f"story {seed}:\n{told}\n")
-    report.trace = []
-    return report
+    return Summary.of(report)
 
 
 def main() -> int:
     """Return 0 if all laws have held, and each of them had something to decide in a search; else 1."""
-    options, failed = _options(), []
-    deadline_s = time.monotonic() + options.seconds
-    seeds = takewhile(lambda _: time.monotonic() < deadline_s, range(options.seed, options.seed + options.count))
+    options = _options()
+    deadline_s, journal = time.monotonic() + options.seconds, Journal(options.journal)
+    wanted = range(options.seed, options.seed + options.count)
+    stories = {seed: story for seed, story in journal.read().items() if seed in wanted}
+    passed = {seed for seed, story in stories.items() if not story.breaches}
+    seeds = takewhile(lambda _: time.monotonic() < deadline_s, (each for each in wanted if each not in passed))
+    gc.freeze()
+    with get_context("fork").Pool(min(options.jobs, options.count), maxtasksperchild=STORIES_PER_PROCESS) as pool:
+        for story in filter(None, pool.imap_unordered(partial(_tell, options, deadline_s), seeds)):
+            journal.append(story)
+            stories[story.seed] = story
     coverage = Coverage([each for each in EVENTS if each not in options.without])
-    with get_context("fork").Pool(min(options.jobs, options.count)) as pool:
-        for report in filter(None, pool.imap(partial(_tell, options, deadline_s), seeds)):
-            coverage.add(report)
-            failed += [report.seed] * bool(report.breaches)
+    for story in stories.values():
+        coverage.add(story)
     if options.count > 1:
-        _say(f"{coverage}\n{len(failed)} stories broke a law: {failed}")
-    return 1 if failed or (options.count > 1 and coverage.idle_laws) else 0
+        _say(coverage)
+    return 1 if coverage.failed or (options.count > 1 and coverage.idle_laws) else 0
 
 
 if __name__ == "__main__":

@@ -5,23 +5,39 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import lru_cache
-from hashlib import sha256
+from hashlib import sha256, sha512
 from types import SimpleNamespace
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from fastapi import routing
+from fastapi.dependencies import utils as dependencies
+from nacl import bindings
+from nacl.exceptions import BadSignatureError
 
 from caretrace.client import http
 from caretrace.keys import encryption
 from caretrace.keys.did import encode_did
+from caretrace.protocol import genesis
 from node.api import signatures
 from node.people.patient_names import PatientNames
 from node.records import held_records
+from node.replication import driver
 from node.vault import store
 from storage.ledger import Ledger
 from tests.simulation.years.stories.model import BIRTH_YEARS
+
+PURE_FUNCTIONS = (
+    (genesis, "_parse_file"),
+    (genesis, "check_body"),
+    (bindings, "crypto_core_ed25519_is_valid_point"),
+    (bindings, "crypto_scalarmult"),
+    (bindings, "crypto_scalarmult_base"),
+    (X25519PrivateKey, "from_private_bytes"),
+)
+"""Each node and each command calls these with the same arguments."""
+_ANALYSED = lru_cache(1 << 10, typed=True)(dependencies.analyze_param)
 
 
 @contextmanager
@@ -30,10 +46,32 @@ def shortcuts() -> Iterator[None]:
         patch.setattr(encryption, "_HPKE", _SeededSeals())
         patch.setattr(routing, "_extract_endpoint_context", lambda _: {})  # It reads source files for error messages.
         patch.setattr(held_records, "_subjects_after", _subjects_after)
+        patch.setattr(driver, "TURNS_TO_SEND", 1)  # Simulated wires take a message at once.
+        patch.setattr(bindings, "crypto_sign", _sign)
+        patch.setattr(bindings, "crypto_sign_open", _open_signed)
+        patch.setattr(dependencies, "analyze_param", _analyse_once)
+        for module, name in PURE_FUNCTIONS:
+            patch.setattr(module, name, lru_cache(1 << 10)(getattr(module, name)))
         _believe_requests(patch)
         _remember_rows(patch)
         _skip_years_without_births(patch)
         yield
+
+
+def _analyse_once(*, path_param_names: set[str], **parameter: object) -> object:
+    """Let all nodes share the validator that FastAPI builds for a parameter of a route."""
+    return _ANALYSED(path_param_names=frozenset(path_param_names), **parameter)
+
+
+def _sign(message: bytes, key: bytes) -> bytes:
+    """Stand in for Ed25519. A signature fits only its message and its public key, with which a secret key ends."""
+    return sha512(key[-32:] + message).digest() + message
+
+
+def _open_signed(signed: bytes, public_key: bytes) -> bytes:
+    if signed != _sign(signed[64:], public_key):
+        raise BadSignatureError
+    return signed[64:]
 
 
 class _SeededSeals:

@@ -1,19 +1,13 @@
-"""HTTP in virtual time: commands, the library and gateways reach the nodes' applications without sockets.
-
-A client blocks, so it needs a thread. That thread and the simulation take turns, and only one runs at a time: the
-client hands over whenever it sends a request or sleeps. So its time is the nodes' time, and a seed always runs alike.
-"""
+"""HTTP in virtual time: commands, the library and gateways reach the nodes' applications without sockets."""
 
 import json
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Executor, Future
 from contextlib import contextmanager
 from functools import partial
-from http.client import HTTPResponse, parse_headers
+from http.client import HTTPMessage, HTTPResponse
 from io import BytesIO
-from queue import SimpleQueue
-from threading import Thread
 from types import SimpleNamespace
 from typing import Any, TypeVar
 from urllib.parse import unquote, urlsplit
@@ -27,6 +21,7 @@ from node import outbound
 from node.api.replies import ProblemError
 from node.gateway.token_socket import Answer, Connections
 from node.runtime import process
+from tests.simulation.years.stories.turns import Turns
 from tests.support.mock_ehr import Response
 
 T = TypeVar("T")
@@ -71,46 +66,17 @@ class Sockets:
         servers: the hospitals' other servers by port. Each takes method, target, headers and body.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, turns: Turns) -> None:
+        self._turns = turns
         self.servers: dict[int, Callable[..., Response]] = {}
         self._apps: dict[str | int, Any] = {}
-        self._to_simulation: SimpleQueue = SimpleQueue()
-        self._to_client: SimpleQueue = SimpleQueue()
-
-    async def run_client(self, work: Callable[[], T]) -> T:
-        """Run a blocking client to its end."""
-        result: Future[T] = Future()
-
-        def client() -> None:
-            try:
-                result.set_result(work())
-            except BaseException as error:  # noqa: BLE001 - raised again below
-                result.set_exception(error)
-            self._to_simulation.put(None)
-
-        Thread(target=client, daemon=True).start()
-        try:
-            while wanted := self._to_simulation.get():
-                self._to_client.put(await wanted())
-        finally:
-            while wanted:
-                self._to_client.put(_Abandoned)
-                wanted = self._to_simulation.get()
-        return result.result()
-
-    def wait_for(self, wanted: Callable[[], Awaitable[T]]) -> T:
-        """Hand over from the client to the simulation, until that has done something."""
-        self._to_simulation.put(wanted)
-        if (done := self._to_client.get()) is _Abandoned:
-            raise _Abandoned
-        return done
 
     @contextmanager
     def plugged_in(self) -> Iterator[None]:
         def connect(connection: Connection, address: str | int) -> None:
             if address not in self._apps:
                 raise ConnectionRefusedError
-            connection._take(_ClientSocket(self, self._apps[address]))
+            connection._take(_ClientSocket(self._turns, self._apps[address]))
 
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(process, "listen_unix", lambda path, *_: _Listener(str(path)))
@@ -119,8 +85,9 @@ class Sockets:
             patch.setattr(UnixConnection, "connect", lambda self: connect(self, self._path))
             patch.setattr(DistantConnection, "connect", lambda self: connect(self, self.port))
             patch.setattr(Connections, "exchange", lambda own, *more, **named: self._pass_on(own._path, *more, **named))
+            patch.setattr("http.client.parse_headers", _read_headers)
             patch.setattr(outbound, "send", self._send_out)
-            patch.setattr(time, "sleep", lambda seconds: self.wait_for(partial(trio.sleep, seconds)))
+            patch.setattr(time, "sleep", lambda seconds: self._turns.wait_for(partial(trio.sleep, seconds)))
             patch.setattr(many_reads, "ThreadPoolExecutor", lambda _: _OneAfterAnother())
             yield
 
@@ -153,10 +120,6 @@ class Sockets:
         return answer
 
 
-class _Abandoned(BaseException):
-    """Ends a client whose simulation has failed, so that it gives back what it holds, such as ``sys.stdout``."""
-
-
 class _Listener:
     def __init__(self, address: str | int) -> None:
         self.address = address
@@ -168,17 +131,26 @@ class _Listener:
 class _ClientSocket:
     """Collects what ``http.client`` writes, and has it answered when the client begins to read."""
 
-    def __init__(self, sockets: Sockets, app: Any) -> None:
-        self._sockets, self._app, self._written = sockets, app, BytesIO()
+    def __init__(self, turns: Turns, app: Any) -> None:
+        self._turns, self._app, self._written = turns, app, BytesIO()
         self.sendall = self._written.write
         self.begin = self.extend = self.close = lambda *_: None
 
     def makefile(self, _mode: str) -> BytesIO:
         request = BytesIO(self._written.getvalue())
         method, target, _ = request.readline().decode().split()
-        headers = dict(parse_headers(request).items())
-        answer = self._sockets.wait_for(partial(call, self._app, method, target, headers, request.read()))
+        headers = dict(_read_headers(request).items())
+        answer = self._turns.wait_for(partial(call, self._app, method, target, headers, request.read()))
         return _on_the_wire(answer)
+
+
+def _read_headers(wire: BytesIO) -> HTTPMessage:
+    """Read well-formed headers. The parser of ``http.client`` takes a quarter of a client's time."""
+    headers = HTTPMessage()
+    while line := wire.readline().rstrip():
+        name, _, value = line.decode("latin-1").partition(":")
+        headers.set_raw(name, value.lstrip())
+    return headers
 
 
 def _on_the_wire(answer: Answer) -> BytesIO:

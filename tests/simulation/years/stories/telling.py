@@ -17,8 +17,7 @@ import trio
 
 from caretrace.protocol.versions import NEWEST
 from tests.simulation.whole.replay_whole import first_cause
-from tests.simulation.whole.signed_calls import remembered_signatures
-from tests.simulation.whole.steady_trio import run_steadily
+from tests.simulation.whole.steady_trio import steady
 from tests.simulation.whole.whole_network import memory_folder, node_logs
 from tests.simulation.years.sites import Calendar
 from tests.simulation.years.stories.laws import Breach, Judge
@@ -26,6 +25,7 @@ from tests.simulation.years.stories.model import KINDS, World
 from tests.simulation.years.stories.scene import EVENTS, Scene
 from tests.simulation.years.stories.shortcuts import shortcuts
 from tests.simulation.years.stories.town import RefusedError, Town
+from tests.simulation.years.stories.turns import Turns
 
 for _who in ("source", "patient", "hospital", "machine"):
     import_module(f"tests.simulation.years.stories.{_who}_events")
@@ -92,23 +92,23 @@ def live(
 
     The story ends with its first breach. With ``is_real``, it takes no shortcuts.
     """
-    calendar = Calendar(seed, traced=True)
+    calendar, turns = Calendar(seed, traced=True), Turns()
     story, began_s = _Story(seed, calendar), time.process_time()
 
     async def main() -> None:
         with ExitStack() as stack, nullcontext() if is_real else shortcuts():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(calendar.run)
-                town = Town(folder, calendar, nursery, stack, NEWEST - (seed % UPGRADING_EVERY == 0))
+                town = Town(folder, calendar, turns, nursery, stack, NEWEST - (seed % UPGRADING_EVERY == 0))
                 await story.tell(town, story.drawn(town, length, without) if steps is None else iter(steps))
                 nursery.cancel_scope.cancel()
 
-    with memory_folder() as folder, remembered_signatures(), node_logs(calendar, traced=True):
+    with memory_folder() as folder, steady(seed), node_logs(calendar, traced=True):
         thresholds = gc.get_threshold()
         gc.set_threshold(100_000)
         try:
-            run_steadily(seed, main)
-        except BaseExceptionGroup as error:
+            turns.run(main)
+        except Exception as error:  # noqa: BLE001 - reported as a breach
             story.fail(error)
         finally:
             gc.set_threshold(*thresholds)

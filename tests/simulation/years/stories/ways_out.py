@@ -105,7 +105,7 @@ async def export_for_relative(town: Town, _world: World, answer: Answer) -> None
 @way_out("the file that was claimed wrongly", Asker.IMPOSTOR)
 async def export_claimed_file(town: Town, _world: World, answer: Answer) -> None:
     key = answer.about.impostor
-    await town.sockets.run_client(lambda: _read_by_library(town, answer, key, None, every_version=True))
+    await town.turns.run_client(lambda: _read_by_library(town, answer, key, None, every_version=True))
 
 
 # --- Physicians
@@ -153,7 +153,7 @@ async def read_in_emergency(town: Town, _world: World, answer: Answer) -> None:
 async def read_on_the_ward(town: Town, _world: World, answer: Answer) -> None:
     answer.hospitals = {"north"}
     if did := await file_at(town, answer.about, "north", answer):
-        await town.sockets.run_client(lambda: _read_by_library(town, answer, Key(did, "nora", "north"), "TREAT"))
+        await town.turns.run_client(lambda: _read_by_library(town, answer, Key(did, "nora", "north"), "TREAT"))
 
 
 # --- Research
