@@ -89,6 +89,28 @@ def test_every_button_and_page_that_a_guide_names_in_italics_is_in_the_web_pages
     assert sorted(name for name in named if f"'{name}" not in words.replace("\\'", "'")) == []
 
 
+def unknown_words(line: str) -> list[str]:
+    """Return the subcommands and options of a command line that the program does not have."""
+    spelled_out = line.replace("found --wait", "found online --wait").replace("found --", "found draft --")
+    command, words = caretrace, spelled_out.split()
+    while words and isinstance(command, click.Group) and re.fullmatch(r"[a-z][a-z-]*", words[0]):
+        word = words.pop(0)
+        if not (command := command.get_command(click.Context(command), word)):
+            return [word]
+    options = {name for each in command.get_params(click.Context(command)) for name in each.opts + each.secondary_opts}
+    return [word for word in words if word.startswith("--") and word.partition("=")[0] not in options]
+
+
+def test_every_command_and_option_that_a_page_names_exists() -> None:
+    pages = [page for page in (ROOT / "README.md", *files(ROOT / "docs")) if page.suffix == ".md"]
+    text = "".join(page.read_text("utf-8") for page in pages if page.parent.name != "reference").replace("\\\n", "")
+    lines = set(re.findall(r"(?:^ *|`|[$#] +)caretrace ([a-z][^`\n#&]*)", text, re.MULTILINE))
+
+    assert (unknown_words("record got"), unknown_words("record get --as ben --to pia")) == (["got"], ["--to"])
+    assert "health" in lines
+    assert {line: unknown for line in lines if (unknown := unknown_words(line))} == {}
+
+
 def test_every_path_in_the_sources_that_a_page_names_exists() -> None:
     missing = [
         f"{shown(page)}: {path}"

@@ -24,7 +24,7 @@ from tests.support.running_network import COMMAND_TIMEOUT_S
 BLOCK = re.compile(r"^( *)```([^\n]*)\n(.*?)^\1```$", re.MULTILINE | re.DOTALL)
 # In a block ```console, a command follows "$ ", and what it prints comes below it.
 PROMPTED = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ |```).*\n)*)", re.MULTILINE)
-COLUMNS = 100
+COLUMNS = 88
 # What a page leaves open: an id by its letter, a key of backups, or a transaction.
 OPEN = re.compile(r"(?<!\S)([a-z]-|age1)?…(?!\S)")
 REFUSED = re.compile(r"\s+# refused: (\S+)$")
