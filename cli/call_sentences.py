@@ -29,7 +29,7 @@ SENTENCES = {
     "consent.revoke": "The consent is revoked.",
     "consent.set_research_rule": "The choice about research is saved.",
     "identity.appoint_guardian": "{delegate} is a guardian of {patient} until {until_s}: {scopes}.",
-    "identity.choose_member": "{patient} has changed hospital.",
+    "identity.choose_member": "{patient} has changed hospital, to {member}.",
     "identity.confirm_recovery": "The new key of {patient} is confirmed.",
     "identity.delegate": "{delegate} may act for {patient} until {until_s}: {scopes}.",
     "identity.end_delegation": "The delegation from {patient} to {delegate} has ended.",
@@ -37,7 +37,7 @@ SENTENCES = {
     "identity.enrol_practitioner": "{practitioner} is enrolled as {role} until {valid_until_s}.",
     "identity.finish_recovery": "{patient} has new keys.",
     "identity.link": "The files are linked.",
-    "identity.object_to_recovery": "The key recovery is stopped.",
+    "identity.object_to_recovery": "The key recovery for {patient} is stopped.",
     "identity.register_patient": "{patient} is registered as a patient.",
     "identity.revoke_practitioner": "The enrolment of {practitioner} has ended.",
     "identity.rotate_key": "The keys are replaced.",
@@ -117,7 +117,9 @@ def summary_of_call(session: Session, receipt: Receipt, things: Json) -> Summary
         f"block {receipt.height:,}, signed by {len(receipt.validators)} of {counted(hospitals, 'hospital')}",
     ]
     rest = {name: value for name, value in things.items() if name not in {*ids, *said, *_NOT_NEEDED} and value != []}
-    return Summary(sentence, details, facts(session.wallet.named(rest).items()))
+    return Summary(
+        sentence, details, facts((name.replace("_", " "), each) for name, each in session.wallet.named(rest).items())
+    )
 
 
 def _words(session: Session, receipt: Receipt, name: str) -> str:

@@ -11,7 +11,7 @@ import os
 import pwd
 import re
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sized
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from importlib import import_module
@@ -22,7 +22,7 @@ import click
 
 from caretrace.client.errors import CareTraceError, Exit, lower_errors
 from caretrace.client.feedback import Feedback
-from cli.layout import VERBOSE, fitted, is_brief, is_terminal, printable, terminal_width
+from cli.layout import VERBOSE, briefly, fitted, for_standard_error, is_brief, is_terminal, printable, terminal_width
 from cli.progress import Progress
 from cli.summary import Mark, Summary
 
@@ -52,8 +52,8 @@ class CommandError(Exception):
         ]
         # If this cannot be written, there is nowhere else to report it.
         with suppress(OSError):
-            priority = _priority()
-            click.echo("\n".join(f"{priority}{line}" for line in printable("\n".join(lines)).split("\n")), err=True)
+            priority, text = _priority(), for_standard_error("\n".join(lines), "  ")
+            click.echo("\n".join(f"{priority}{line}" for line in text.split("\n")), err=True)
         if self.as_json:
             click.echo(json.dumps(self.fields()))
 
@@ -125,7 +125,17 @@ class Answer:
 
     def headed(self, sentence: str, mark: Mark | None = None) -> Self:
         """Return the answer with a sentence above its whole text."""
-        return self.said(sentence, body=self.text, mark=mark)
+        return self.summarised(lambda: Summary(sentence, body=text_of(self), mark=mark))
+
+    def listing(self, rows: Sized, sentence: str, mark: Mark | None = None) -> Self:
+        """Return a list with a sentence above it. Without rows, its own text becomes the sentence."""
+        if len(rows):
+            return self.headed(sentence, mark)
+        return self.said(f"{self.text[:1].upper()}{self.text[1:].rstrip('.')}.", mark=None)
+
+    def with_fields(self, **more: object) -> Self:
+        """Return the answer with more fields for ``--json``."""
+        return replace(self, fields=self.fields | more)
 
     def followed_by(self, text: str) -> Self:
         """Return the answer with more text, which its summary does not replace."""
@@ -167,9 +177,16 @@ def show(answer: Answer, schema: str, *, as_json: bool) -> None:
     if answer.text:
         click.echo(safe_text(text_of(answer)))
     if answer.note:
-        click.echo(
-            fitted(printable(answer.note), terminal_width() if sys.stderr and sys.stderr.isatty() else 0), err=True
-        )
+        is_below = bool(answer.text) and is_brief() and sys.stderr is not None and sys.stderr.isatty()
+        click.echo(_set_apart(answer.note) if is_below else for_standard_error(answer.note), err=True)
+
+
+def _set_apart(note: str) -> str:
+    """Write notes below an answer in a terminal: after an empty line, and several as a list."""
+    lines = [line for line in briefly(note).split("\n") if line]
+    if sum(not line.startswith(" ") for line in lines) < 2:
+        return for_standard_error("\n".join(["", *lines]))
+    return for_standard_error("\n".join(["", *(each if each.startswith(" ") else f"- {each}" for each in lines)]), "  ")
 
 
 # --- Commands and groups ----------------------------------------------------------------------------------------------
@@ -376,7 +393,7 @@ class Terminal(Feedback):
 
     def note(self, text: str) -> None:
         """Print a note."""
-        click.echo(printable(f"note: {text}"), err=True)
+        click.echo(for_standard_error(f"note: {text}", "  "), err=True)
 
     def progress(self, done: str, unit: str) -> Progress:
         """Begin a line that shows progress."""

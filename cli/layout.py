@@ -18,13 +18,15 @@ VERBOSE = "caretrace.verbose"
 _FOR_A_FILE = ContextVar("for_a_file", default=False)
 _GAP = "  "
 _WHOLE_ID = re.compile(r"(?<![\w/.-])[a-z]-[a-z2-7]{52}(?![\w/-]|\.\w)")
-_UTC_TIME = re.compile(r"(?<![\w/.-])\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?Z(?![\w/-]|\.\w)")
-_BEFORE_COMMAND = re.compile(r"(?:^| )(?=caretrace [a-z])")
+_TIME = re.compile(
+    r"(?<![\w/.-])(?<!--since )\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d)(?![\w/-]|\.\w)"
+)
+_BEFORE_COMMAND = re.compile(r"(?:^ *|(?<=:) |(?<=\brun) )(?=caretrace [a-z](?![^']*(?:[,.] |\.$)))")
+"""Finds a command at the end of a line, but none that a sentence goes on after."""
+_SETTING = re.compile(r'\w+ = ["{\[]')
 _ID_SHOWN = 12
 _WRAPPED_MIN = 16
 """A column is never wrapped narrower than this."""
-_UNFOLDED_MAX, _FIRST_MAX, _DETAILS_MIN = 3, 19, 36
-"""A table that is too wide keeps so many columns, each so wide, and needs so much room for the rest."""
 _VERDICT_NAMES = {"decision", "ok", "ready", "valid", "verdict"}
 _WORDS = {
     "green": "genuine good justified permit yes",
@@ -50,19 +52,27 @@ def _replaced(line: str) -> str:
     return "".join(character if character.isprintable() else "?" for character in line)
 
 
-def fitted(text: str, room: int) -> str:
-    """Wrap the sentences that are wider than ``room``, unless that is 0. Columns stay as they are."""
-    return "\n".join(part for line in text.split("\n") for part in _fitted_line(line, room))
+def fitted(text: str, room: int, hanging: str = "") -> str:
+    """Wrap the sentences that are wider than ``room``, unless that is 0. Columns and lines of TOML stay as they are.
+
+    ``hanging`` indents the further lines of each.
+    """
+    return "\n".join(part for line in text.split("\n") for part in _fitted_line(line, room, hanging))
 
 
-def _fitted_line(line: str, room: int) -> list[str]:
-    if not room or len(click.unstyle(line)) <= room or _GAP in line.strip():
+def _fitted_line(line: str, room: int, hanging: str = "") -> list[str]:
+    if not room or len(click.unstyle(line)) <= room or _GAP in line.strip() or _SETTING.match(line):
         return [line]
     # A command stays in one line, so that it can be copied.
     words, *command = _BEFORE_COMMAND.split(line, maxsplit=1)
-    indent = _GAP * line.startswith(_GAP)
+    indent = _GAP * line.startswith(_GAP) + hanging
     lines = wrap(words, room, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
-    return [*lines, *(_GAP + each for each in command)]
+    return [*lines, *((indent or _GAP) + each for each in command)]
+
+
+def for_standard_error(text: str, hanging: str = "") -> str:
+    """Make a text safe, and wrap it if standard error is a terminal."""
+    return fitted(printable(text), terminal_width() if sys.stderr and sys.stderr.isatty() else 0, hanging)
 
 
 def is_terminal() -> bool:
@@ -93,8 +103,8 @@ def in_local_time(moment: datetime) -> datetime:
     return moment
 
 
-def _with_local_times(name: str, text: str, form: str) -> str:
-    """Write the times in a value as local ones. An expiry is a day that is printed on a pack, so it must not move."""
+def briefly(text: str, form: str = "%Y-%m-%d %H:%M:%S %Z", name: str = "") -> str:
+    """Shorten the ids in a text, and write its times as local ones. The ``expiry`` on a pack is a day, and stays."""
 
     def local(found: re.Match[str]) -> str:
         try:
@@ -103,15 +113,15 @@ def _with_local_times(name: str, text: str, form: str) -> str:
             return found[0]  # It only looks like a time.
 
     if name.lower() == "expiry":
-        return text.removesuffix("T23:59:59Z")
-    return text if isinstance(text, Verdict) else _UTC_TIME.sub(local, text)
+        return text.partition("T23:59:59")[0]
+    return text if isinstance(text, Verdict) else _TIME.sub(local, _WHOLE_ID.sub(lambda found: short(found[0]), text))
 
 
 def facts(pairs: Iterable[tuple[str, object]]) -> str:
     """Write names and values in two columns; values that are None are omitted."""
     rows = [(name, _shown(value)) for name, value in pairs if value is not None]
     if is_brief():
-        rows = [(name, _with_local_times(name, text, "%Y-%m-%d %H:%M:%S %Z")) for name, text in rows]
+        rows = [(name, briefly(text, name=name)) for name, text in rows]
     width = max((len(name) for name, _ in rows), default=0)
     room = max(terminal_width() - width - len(_GAP), 0) if is_brief() else 0
     return "\n".join(
@@ -121,60 +131,50 @@ def facts(pairs: Iterable[tuple[str, object]]) -> str:
     )
 
 
-def table(columns: Sequence[str], rows: Iterable[Sequence[object]], empty: str) -> str:
+def table(columns: Sequence[str], rows: Iterable[Sequence[object]], empty: str, minor: Sequence[str] = ()) -> str:
     """Write rows under their column names; ``empty`` is the text if there are none.
 
-    In a pipe or file, each row is one line. A terminal gets its widest columns wrapped between words. If that is still
-    too wide, the last columns share one, or each row becomes a paragraph. Nothing is cut, except ids if ``is_brief``.
+    In a pipe or file, each row is one line. A terminal gets its widest columns wrapped between words. If ``is_brief``,
+    the ``minor`` columns give way first, in this order, and other values that do not fit go below their row.
+    Otherwise nothing is cut, and a row that does not fit becomes a paragraph.
     """
     body = [[_shown(value) for value in row] for row in rows]
     if not body:
         return empty
+    room, cells = terminal_width(), list(zip(columns, *body, strict=True))
     if is_brief():
-        columns, body = _brief(columns, body)
-    room = terminal_width()
-    widths = _widths(list(zip(columns, *body, strict=True)), room)
-    if widths is None and is_brief() and (folded := _folded(columns, body, room)):
-        columns, body, widths = folded
+        cells = _brief(cells, minor, room)
+    above = list(range(len(cells)))
+    while (widths := _widths([cells[at] for at in above], room)) is None and is_brief() and len(above) > 1:
+        # A long word, such as a DID, would push many short values out of the row.
+        above.remove(max(above[1:], key=lambda at: (_longest_word(cells[at]) > room // 3, at)))
     if widths is None:
         return "\n\n".join(_paragraph(columns, row, room) for row in body)
-    head = [click.style(line, bold=True) for line in _lines(columns, widths)]
-    return "\n".join([*head, *(line for row in body for line in _lines(row, widths))])
+    names, *values = zip(*cells, strict=True)
+    lines = [click.style(line, bold=True) for line in _lines([names[at] for at in above], widths)]
+    below = [at for at in range(len(cells)) if at not in above]
+    for row in values:
+        lines += _lines([row[at] for at in above], widths)
+        rest = _paragraph([names[at] for at in below], [row[at] for at in below], room - len(_GAP))
+        lines += [_GAP + line for line in rest.splitlines()]
+    return "\n".join(lines)
 
 
-def _brief(columns: Sequence[str], body: list[list[str]]) -> tuple[list[str], list[list[str]]]:
-    """Shorten ids, write times as local ones, and leave out the columns that are empty."""
-    kept = [place for place in range(len(columns)) if place == 0 or any(row[place] != "-" for row in body)]
-    return [columns[place] for place in kept], [[_brief_cell(columns[at], row[at]) for at in kept] for row in body]
+def _brief(columns: Sequence[tuple[str, ...]], minor: Sequence[str], room: int) -> list[tuple[str, ...]]:
+    """Shorten the cells under each name. Leave out empty columns, and minor ones while a row would be wrapped."""
+    kept = [
+        (name, *(_brief_cell(name, cell) for cell in cells))
+        for place, (name, *cells) in enumerate(columns)
+        if place == 0 or set(cells) != {"-"}
+    ]
+    for name in minor:
+        if _widths(kept, room) != _widths(kept, 0):
+            kept = [each for each in kept if each[0] != name]
+    return kept
 
 
 def _brief_cell(column: str, cell: str) -> str:
-    if isinstance(cell, Verdict):
-        return cell
-    if column == "TRANSACTION" and len(cell) == 64:
-        return short(cell)
-    return _with_local_times(column, _WHOLE_ID.sub(lambda found: short(found[0]), cell), "%Y-%m-%d %H:%M")
-
-
-def _folded(
-    columns: Sequence[str], body: list[list[str]], room: int
-) -> tuple[list[str], list[list[str]], list[int]] | None:
-    """Keep the first columns, and put the others into one that names its values. None if even that is too wide."""
-    for kept in range(min(len(columns) - 2, _UNFOLDED_MAX), 0, -1):
-        names = [*columns[:kept], "DETAILS"]
-        rows = [[*row[:kept], _named(columns[kept:], row[kept:])] for row in body]
-        first = [
-            max(min(max(map(len, cells)), _FIRST_MAX), _longest_word(cells)) for cells in zip(names, *rows, strict=True)
-        ]
-        widths = [*first[:-1], room - sum(first[:-1]) - len(_GAP) * kept]
-        if widths[-1] >= max(_DETAILS_MIN, first[-1]):
-            return names, rows, widths
-    return None
-
-
-def _named(columns: Sequence[str], cells: Sequence[str]) -> str:
-    pairs = zip(columns, cells, strict=True)
-    return "; ".join(f"{name.lower()}: {cell}".removeprefix(": ") for name, cell in pairs if cell != "-")
+    return short(cell) if column == "TRANSACTION" and len(cell) == 64 else briefly(cell, "%Y-%m-%d %H:%M", column)
 
 
 def _longest_word(cells: Iterable[str]) -> int:

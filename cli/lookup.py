@@ -24,7 +24,7 @@ from caretrace.operations.operation import OfPatient
 from caretrace.protocol.codes import ROLES
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer
-from cli.layout import table
+from cli.layout import is_brief, table
 
 # --- Evidence ---------------------------------------------------------------------------------------------------------
 
@@ -160,7 +160,7 @@ def with_who_still_acts(session: Session, done: Answer, key: Key, did: bytes) ->
     """
     person, signer = person_of(session, encode_did(did)), f"--as {shlex.quote(key.name)}"
     if person.kind != "patient":
-        return replace(done, fields=done.fields | {"still_acting": None})
+        return done.with_fields(still_acting=None)
     chosen, delegates, recovery, rows = person.recovery, list[Json](), None, list[list[object]]()
     # After a lost key, the new wallet knows nobody.
     people = [*(each.delegate for each in person.delegates or ()), *(chosen.parties if chosen else ())]
@@ -179,7 +179,9 @@ def with_who_still_acts(session: Session, done: Answer, key: Key, did: bytes) ->
     granted = [each for each in _in_force(session, encode_did(did), signer) if each.rule.delegate]
     acting = {"delegates": delegates, "recovery": recovery, "consents": [each.fields for each in granted]}
     listed = table(["WHO", "MAY STILL", "TO END IT"], rows + _rows_of_consents(session, granted), "nobody")
-    done = replace(done, fields=done.fields | {"still_acting": acting})
+    done = done.with_fields(still_acting=acting)
+    if is_brief() and not (rows or granted):
+        return done
     return done.followed_by(f"\n\nNew keys do not end what others may do for you:\n{listed}")
 
 

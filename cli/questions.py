@@ -7,7 +7,7 @@ from typing import TypeVar
 import click
 
 from caretrace.client.errors import CareTraceError, usage_error
-from cli.layout import printable
+from cli.layout import for_standard_error, printable
 
 T = TypeVar("T")
 _LINE_MAX = 1 << 16
@@ -15,7 +15,7 @@ _LINE_MAX = 1 << 16
 
 def say(text: str) -> None:
     """Print what is happening."""
-    click.echo(printable(text), err=True)
+    click.echo(for_standard_error(text, "  " * text.startswith(("✓", "✗", "!"))), err=True)
 
 
 def ask(question: str, option: str, default: str | None = None, *, is_secret: bool = False) -> str:

@@ -12,7 +12,7 @@ from textwrap import wrap
 
 import click
 
-from cli.layout import in_local_time, printable, terminal_width
+from cli.layout import fitted, in_local_time, printable, terminal_width
 
 _INDENT = "  "
 _WIDTH_MIN = 40
@@ -42,7 +42,7 @@ class Summary:
 
     def text(self) -> str:
         """Return the whole summary."""
-        return "\n\n".join(filter(None, (self.headline(), self.body)))
+        return fitted("\n\n".join(filter(None, (self.headline(), self.body))), terminal_width())
 
 
 def marked(mark: Mark | None, sentence: str) -> str:

@@ -17,8 +17,8 @@ from caretrace.client.writing import Call, await_commit, keeping_calls
 from caretrace.protocol.codec import Value
 from caretrace.protocol.transaction import METHODS
 from cli.command import Answer
-from cli.layout import facts
-from cli.summary import Summary
+from cli.layout import facts, short
+from cli.summary import Mark, Summary
 
 T = TypeVar("T")
 AnswerFields = Callable[[Receipt], dict[str, Any]]
@@ -59,7 +59,11 @@ def answer(session: Session, transaction: str, started: float, made: AnswerField
     """
     if not session.waits:
         text = f"sent, not waited for: {transaction}"
-        return Answer({"transaction": transaction, "status": "sent"}, text)
+        return Answer({"transaction": transaction, "status": "sent"}, text).said(
+            "The call is sent. It may not be on the ledger yet.",
+            f"see: caretrace ledger tx {short(transaction)}",
+            mark=None,
+        )
     committed = await_commit(session, transaction, started)
     outcome, header = committed.proven.outcome, committed.proven.header
     things = made(committed)
@@ -78,6 +82,24 @@ def answer(session: Session, transaction: str, started: float, made: AnswerField
         return summary_of_call(session, committed, things)
 
     return Answer(place | things, text).summarised(summary)
+
+
+def reworded(done: Answer, sentence: Callable[[], str], *, keeps_fields: bool = False) -> Answer:
+    """Replace the general sentence and the fields of a committed call by a sentence that says more."""
+    if done.summary is None or "height" not in done.fields:
+        return done  # It was only sent, or written to a file.
+    text, general = done.summary
+
+    def summary() -> Summary:
+        usual = general()
+        return replace(usual, sentence=sentence(), body=usual.body if keeps_fields else "")
+
+    return replace(done, summary=(text, summary))
+
+
+def awaiting_second(fields: Json, need: str, command: str) -> Answer:
+    """Answer that a call is in a file, and that it has a ``need`` which a second signer meets with a command."""
+    return Answer(fields, f"{need}: {command}").said(f"Not in force yet: {need}.", command, mark=Mark.WARNING)
 
 
 def confirm_second(told: Json, question: str) -> None:

@@ -34,10 +34,10 @@ from caretrace.protocol.versions import FOUNDING, NEWEST, RELEASED
 from cli.command import Answer, Noun
 from cli.founding.draft import draft_genesis, sign_draft, usual_parameters, with_few
 from cli.home import NewHome, create_home, home_option
-from cli.layout import table
+from cli.layout import briefly, table
 from cli.options import allow_fewer
 from cli.options import engine as engine_option
-from cli.summary import Mark
+from cli.summary import Mark, counted
 from node.config import Home, multiaddr
 from testnet.cluster import (
     GATEWAYS,
@@ -342,7 +342,9 @@ def down(folder: Path) -> Answer:
     """Stop all nodes and keep their data; `up` continues from there."""
     cluster = load_cluster(folder)
     close_network(cluster)
-    return Answer({"dir": str(cluster.folder), "running": 0}, f"stopped; the data stays in {cluster.folder}")
+    return Answer({"dir": str(cluster.folder), "running": 0}, f"stopped; the data stays in {cluster.folder}").said(
+        "The test network has stopped.", f"its data stays in {cluster.folder}"
+    )
 
 
 @testnet.command(example="caretrace testnet status --json")
@@ -384,14 +386,18 @@ def start(name: str, folder: Path) -> Answer:
         key = cluster.folder / "cold" / f"{name}-organisation.key"
         rekey = f"caretrace members rekey {home_option(place.home)} --key {shlex.quote(str(key))}"
         told = f"{name} runs (process {place.pid}) and has no vote until it has new keys: {rekey}\nThen restart it."
-        return Answer({"name": name, "pid": place.pid, "ready": False}, told)
+        return Answer({"name": name, "pid": place.pid, "ready": False}, told).said("", body=told)
     fields = {"name": name, "pid": place.pid, "ready": not is_alone}
     if not is_alone:
-        return Answer(fields, f"{name} is ready (process {place.pid})")
+        return Answer(fields, f"{name} is ready (process {place.pid})").said(
+            f"{name} is ready.", f"process {place.pid}"
+        )
     words = (
         f"{needed} nodes are needed to agree, but only {running} are running; `caretrace testnet up` starts all of them"
     )
-    return Answer(fields, f"{name} runs (process {place.pid}) and is not ready: {words}")
+    return Answer(fields, f"{name} runs (process {place.pid}) and is not ready: {words}").said(
+        f"{name} runs, and is not ready.", words, mark=Mark.WARNING
+    )
 
 
 @testnet.command(example="caretrace testnet clean")
@@ -401,7 +407,9 @@ def clean(folder: Path) -> Answer:
     cluster = load_cluster(folder)
     close_network(cluster)
     shutil.rmtree(cluster.folder)
-    return Answer({"dir": str(cluster.folder)}, f"removed {cluster.folder}")
+    return Answer({"dir": str(cluster.folder)}, f"removed {cluster.folder}").said(
+        f"Removed the test network in {cluster.folder}."
+    )
 
 
 def _answer(cluster: Cluster, *, is_tour_first: bool = False) -> Answer:
@@ -482,7 +490,9 @@ def show_mail(folder: Path) -> Answer:
         headers = {name: str(message[name]) for name in ("date", "to", "subject")}
         messages.append({"node": node, **headers, "text": message.get_content().replace("\r\n", "\n")})
     texts = ["From: {node}\nTo: {to}\nDate: {date}\nSubject: {subject}\n\n{text}".format(**each) for each in messages]
-    return Answer({"messages": messages}, f"\n{'-' * 40}\n".join(texts).rstrip() or "no messages")
+    return Answer({"messages": messages}, f"\n{'-' * 40}\n".join(texts).rstrip() or "no messages").listing(
+        messages, f"The nodes have sent {counted(len(messages), 'message')}."
+    )
 
 
 # --- Failures ---------------------------------------------------------------------------------------------------------
@@ -518,7 +528,9 @@ class Milliseconds(click.ParamType[int]):
 def kill(name: str, folder: Path) -> Answer:
     """Kill a node, like a crash (SIGKILL)."""
     pid = kill_node(load_cluster(folder).place(name))
-    return Answer({"name": name, "pid": pid}, f"{name} is dead (process {pid})")
+    return Answer({"name": name, "pid": pid}, f"{name} is dead (process {pid})").said(
+        f"Killed the node of {name}.", f"to start it: caretrace testnet start {name}"
+    )
 
 
 @testnet.command(example="caretrace testnet pause west")
@@ -527,7 +539,9 @@ def kill(name: str, folder: Path) -> Answer:
 def pause(name: str, folder: Path) -> Answer:
     """Freeze a node (SIGSTOP): it keeps its connections but does not answer."""
     pid = send_signal(load_cluster(folder).place(name), signal.SIGSTOP)
-    return Answer({"name": name, "pid": pid}, f"{name} is frozen")
+    return Answer({"name": name, "pid": pid}, f"{name} is frozen").said(
+        f"{name} is frozen.", f"to continue: caretrace testnet resume {name}"
+    )
 
 
 @testnet.command(example="caretrace testnet resume west")
@@ -536,7 +550,7 @@ def pause(name: str, folder: Path) -> Answer:
 def resume(name: str, folder: Path) -> Answer:
     """Continue a frozen node (SIGCONT)."""
     pid = send_signal(load_cluster(folder).place(name), signal.SIGCONT)
-    return Answer({"name": name, "pid": pid}, f"{name} continues")
+    return Answer({"name": name, "pid": pid}, f"{name} continues").said(f"{name} continues.")
 
 
 @testnet.command(
@@ -629,7 +643,9 @@ def _report_fields(report: RelayReport) -> dict[str, Any]:
 
 def _weather_answer(report: RelayReport) -> Answer:
     fields = _report_fields(report)
-    return Answer(fields, _weather_words(fields))
+    return Answer(fields, _weather_words(fields)).listing(
+        [*report.weather.cuts, *report.weather.slow], "The network has these faults until you heal it.", Mark.WARNING
+    )
 
 
 def _side(cluster: Cluster, text: str) -> list[str]:
@@ -670,7 +686,7 @@ def tamper(name: str, folder: Path) -> Answer:
         f"caretrace ledger verify found it: block {found.height}, {found.area}: {found.why}\n"
         f"{name} has fetched the true ledger from the other members."
     )
-    return Answer(fields, text)
+    return Answer(fields, text).headed("The forgery was found and repaired.", Mark.GOOD)
 
 
 @testnet.command(example="caretrace testnet cheat south")
@@ -713,7 +729,9 @@ def cheat(name: str, folder: Path) -> Answer:
         f"Anyone can check it: caretrace evidence show {proof.evidence[:12]} --node {witness.name}\n"
         f"The members can now decide to suspend {name}. Its node does not vote until it has a new key."
     )
-    return Answer({"name": name, **msgspec.to_builtins(proof)}, text)
+    return Answer({"name": name, **msgspec.to_builtins(proof)}, text).said(
+        f"{name} has cheated, and was caught.", body=briefly(text)
+    )
 
 
 def _witness(cluster: Cluster, name: str) -> Node:

@@ -10,7 +10,7 @@ from cli.command import Answer, Noun
 from cli.layout import facts, short, table
 from cli.lookup import find_evidence
 from cli.options import any_case, reading
-from cli.summary import Mark, Summary, when
+from cli.summary import Mark, Summary, counted, when
 
 
 @click.group(cls=Noun)
@@ -24,7 +24,9 @@ def list_evidence(session: Session) -> Answer:
     """List members whose nodes signed contradicting votes, the newest first."""
     page, fields = ask(session, EVIDENCE, NoQuestion())
     rows = [[each.evidence, each.member, each.view, each.height, each.reporter] for each in page.evidence]
-    return Answer(fields, table(["EVIDENCE", "MEMBER", "VIEW", "HEIGHT", "REPORTED BY"], rows, "there is no evidence"))
+    return Answer(
+        fields, table(["EVIDENCE", "MEMBER", "VIEW", "HEIGHT", "REPORTED BY"], rows, "there is no evidence")
+    ).listing(rows, f"The ledger has {counted(len(rows), 'proof')} of contradicting votes.", Mark.WARNING)
 
 
 @evidence.command("show", example="caretrace evidence show e-5f3a --node north")

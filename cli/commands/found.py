@@ -44,6 +44,7 @@ from cli.layout import printable
 from cli.options import FILE, allow_fewer, engine, passphrase, protocol
 from cli.passphrases import Passphrases
 from cli.session import home_of
+from cli.summary import Mark, counted
 
 _USUAL_DRAFT = Path("genesis.draft.json")
 
@@ -165,7 +166,7 @@ def sign_genesis(draft_file: Path, key_file: Path, card: Path | None, yes: bool,
     place = save_draft(signed, draft_file)
     after = "All have signed. Put genesis.json into each home, then: caretrace start"
     answer = _draft_answer(signed, place, "Pass it on to those who are missing." if signed.missing else after)
-    return Answer({**answer.fields, "card_compared": is_compared}, answer.text)
+    return answer.with_fields(card_compared=is_compared)
 
 
 def _compare_with_card(founder: Member, card: Path | None, key_file: Path) -> bool:
@@ -197,4 +198,11 @@ def _parameters(changes: Sequence[str], usual: Parameters) -> Parameters:
 
 
 def _draft_answer(draft: Draft, place: Path, advice: str) -> Answer:
-    return Answer(draft_fields(draft) | {"file": str(place)}, f"{draft_text(draft, file=str(place))}\n\n{advice}")
+    return Answer(
+        draft_fields(draft) | {"file": str(place)}, f"{draft_text(draft, file=str(place))}\n\n{advice}"
+    ).headed(
+        f"{place} needs {counted(len(draft.missing), 'more signature')}."
+        if draft.missing
+        else f"{place} has all signatures.",
+        Mark.GOOD,
+    )

@@ -28,7 +28,6 @@ from cli.layout import facts
 from cli.options import FILE, FOLDER, new_passphrase
 from cli.passphrases import Passphrases
 from cli.session import home_of
-from cli.summary import Mark
 from node.config import multiaddr
 
 _ANSWER_S = 25
@@ -120,14 +119,19 @@ def init(
         if retain_years is not None:
             set_retention(wanted, retain_years)
     fields = {"name": name, "home": str(place.path), "card": str(place.card_file), "organisation_key": str(cold)}
-    warning = f"TAKE {cold} OFFLINE: it replaces every other key of {name}, and a node never needs it."
-    warning += "" if rejoin else f"\nKeep {card_beside(cold)} beside it: found sign compares the draft with it."
+    warning = _about_cold_key(cold, name, is_new=not rejoin)
     if passphrases.is_given and wanted.passphrase and wanted.passphrase == wanted.organisation_passphrase:
         warning += f"\n\nNote: {_NOT_APART}"
     if retain_years is None:
         warning += f"\n\nNote: {RETENTION_UNSET}. Before the first record, {SET_RETENTION}."
-    made = Answer(fields | {"retain_years": retain_years}, f"{facts(fields.items())}\n\n{warning}")
-    return made.headed(f"{name} has a home and keys.", Mark.GOOD)
+    made = Answer(fields | {"retain_years": retain_years}, facts(fields.items()))
+    made = made.said(f"{name} has a home and keys in {place.path}.", f"its card: {place.card_file}")
+    return made.followed_by(f"\n\n{warning}")
+
+
+def _about_cold_key(file: Path, name: str, *, is_new: bool) -> str:
+    card = f"\nKeep {card_beside(file)} beside it: found sign compares the draft with it." if is_new else ""
+    return f"TAKE {file} OFFLINE: it replaces every other key of {name}, and a node never needs it.{card}"
 
 
 def _ask_retention() -> int | None:

@@ -18,7 +18,7 @@ from caretrace.protocol.invite import (
 )
 from caretrace.protocol.versions import RELEASED
 from cli.command import Answer, Verb, read_input
-from cli.commands.members.invite import invite_fields
+from cli.commands.members.invite import invite_fields, to_compare
 from cli.founding.admission import await_invite
 from cli.founding.ceremony import join_founding
 from cli.founding.first_vote import start_founder
@@ -109,7 +109,13 @@ def _join_with_file(data: bytes, options: HomeOptions) -> Answer:
     fields = invite_fields(found) | {"home": str(place.path)}
     start = f"caretrace start {home_option(place.path)}"
     after = f"Compare chain_id and service_key with {found.invite.inviter} by telephone; then: {start}"
-    return Answer(fields, f"{facts(fields.items())}\n\n{after}")
+    sentence = f"{config.name} has the invite of {found.invite.inviter} to the network {found.genesis.body.name}."
+    members = f"members: {', '.join(each.name for each in found.invite.members)}"
+    return (
+        Answer(fields, facts(fields.items()))
+        .said(sentence, members, body=to_compare(found))
+        .followed_by(f"\n\n{after}")
+    )
 
 
 def _say_card(home: Home) -> None:

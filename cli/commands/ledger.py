@@ -22,7 +22,7 @@ from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
 from cli.command import Answer, Noun, read_input, show
-from cli.layout import facts, printable, short, table
+from cli.layout import facts, is_brief, printable, short, table
 from cli.options import FILE, INPUT, INPUT_FOLDER, reading
 from cli.progress import Progress
 from cli.summary import Mark, Summary, counted, listed, when
@@ -265,7 +265,10 @@ def follow(ctx: click.Context, session: Session, from_height: int | None, count:
 
 
 def _block_text(block: BlockEvents) -> str:
-    lines = [f"{block.height}  {block.time}  {len(block.outcomes)} transactions"]
+    if is_brief():
+        lines = [f"Block {block.height:,} of {when(block.time)} has {counted(len(block.outcomes), 'transaction')}."]
+    else:
+        lines = [f"{block.height}  {block.time}  {len(block.outcomes)} transactions"]
     for outcome in block.outcomes:
         kinds = ", ".join(event.kind for event in outcome.events)
         lines.append(f"    {outcome.transaction[:16]}  {outcome.status}  {kinds}".rstrip())

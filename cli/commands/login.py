@@ -15,6 +15,7 @@ from cli.command import Answer, Noun
 from cli.layout import Verdict, facts, printable, table
 from cli.options import reading
 from cli.session import home_of_node
+from cli.summary import Mark
 from node.config import load_config
 
 _PAGE = "see docs/operating/logins.md"
@@ -80,7 +81,11 @@ def try_login(session: Session, secret_file: Path | None, token_file: TextIO | N
     rows = [each._replace(state=Verdict(each.state)) for each in report.checks]
     found = table(["", "", "FOUND", "TRY"], rows, "nothing was checked")
     fields = {"works": works, "findings": [each._asdict() for each in report.checks], "claims": report.claims}
-    return Answer(fields, f"{claims}\n\n{found}".lstrip(), exit_code=Exit.OK if works else Exit.UNHEALTHY)
+    return Answer(fields, f"{claims}\n\n{found}".lstrip(), exit_code=Exit.OK if works else Exit.UNHEALTHY).said(
+        "The login works." if works else "The login has faults.",
+        body=f"{found}\n\n{claims}".rstrip(),
+        mark=Mark.GOOD if works else Mark.BAD,
+    )
 
 
 def visit(address: str) -> str:

@@ -94,8 +94,10 @@ def _shown(found: MailAddresses) -> Answer:
         (pending, "when the code arrives, run: caretrace mail confirm CODE"),
     )
     sentence = f"Messages go to {now.address if now else 'nobody'}."
+    if pending:
+        sentence = f"{pending.address} is not confirmed yet. {sentence}"
     return Answer(msgspec.to_builtins(found), facts(rows), "; ".join(text for applies, text in notes if applies)).said(
-        sentence, body=facts(rows[1:]), mark=None
+        sentence, body=facts(rows[1 : -1 if pending else None]), mark=None
     )
 
 
@@ -114,4 +116,5 @@ def send_test(session: Session, address: str) -> Answer:
         raise CareTraceError(error.code, f"{error}: {printable(error.answer)}", hint=_PAGE) from None
     except MailError as error:
         raise CareTraceError(error.code, str(error), hint=_PAGE) from None
-    return Answer({"to": to, "server": server.name}, f"{server.name} has accepted a message for {to}")
+    text = f"{server.name} has accepted a message for {to}"
+    return Answer({"to": to, "server": server.name}, text).said(f"{text}.")

@@ -14,6 +14,7 @@ from caretrace.client.wallet import Wallet
 from cli.command import Answer, Noun
 from cli.layout import table
 from cli.options import any_case, keeping, sending_itself
+from cli.summary import counted
 
 _STATUSES = {"waiting": NOT_YET, "done": "in force", "failed": "failed"}
 
@@ -70,12 +71,13 @@ def drop(wallet: Wallet, call_id: str) -> Answer:
     """
     kept = _find_call(wallet, call_id)
     Outbox(wallet.outbox).remove(kept)
-    text, not_after_s = f"dropped: {describe_call(wallet, kept)}", kept.transaction.body.not_after_s
+    call, text, not_after_s = describe_call(wallet, kept), "", kept.transaction.body.not_after_s
     if kept.state == "waiting":
         until = f", or until {rfc3339(not_after_s * 1000)}" if not_after_s >= time.time() else ""
         text += f"\nIf a node has received it, it may have come into force already{until}."
         text += f" To find out: caretrace ledger tx {kept.id[:16]}"
-    return Answer(call_fields(wallet, kept) | {"status": "dropped"}, text)
+    done = Answer(call_fields(wallet, kept) | {"status": "dropped"}, f"dropped: {call}")
+    return done.said("The call is removed from the outbox.", call).followed_by(text)
 
 
 def _find_call(wallet: Wallet, prefix: str) -> KeptCall:
@@ -94,4 +96,6 @@ def _calls_answer(wallet: Wallet, calls: list[KeptCall], exit_code: Exit = Exit.
     unreadable = [str(path) for path in stored.unreadable]
     note = "\n".join(f"cannot read {path}: it is damaged, or comes from a later release" for path in unreadable)
     fields = {"calls": [call_fields(wallet, kept) for kept in calls], "unreadable": unreadable}
-    return Answer(fields, calls_table(wallet, calls), note, exit_code)
+    return Answer(fields, calls_table(wallet, calls), note, exit_code).listing(
+        calls, f"Not in force: {sum(kept.state != 'done' for kept in calls)} of {counted(len(calls), 'call')}."
+    )

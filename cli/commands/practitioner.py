@@ -19,6 +19,7 @@ from cli.commands.patient.patient import show_person
 from cli.commands.staff import change_staff, check_staff_text
 from cli.layout import table
 from cli.options import any_case, concerned, reading, writing
+from cli.summary import counted
 from cli.times import END, MOMENT
 from cli.writing import write, write_call
 
@@ -80,7 +81,8 @@ def list_practitioners(session: Session, member: str | None) -> Answer:
     rows = [[shown(p.did), p.role, p.status, p.valid_from, p.valid_until] for p in page.practitioners]
     nobody = f"{member or session.status.member} has no practitioners"
     text = table(["PRACTITIONER", "ROLE", "STATUS", "FROM", "UNTIL"], rows, nobody)
-    return Answer(fields, text)
+    sentence = f"{member or session.status.member} has enrolled {counted(len(rows), 'practitioner')}."
+    return Answer(fields, text).said(sentence, body=text if rows else "", mark=None)
 
 
 @practitioner.command("patients", example="caretrace practitioner patients ben --node south")
@@ -101,7 +103,7 @@ def list_patients(session: Session, who: str) -> Answer:
         for each in (*recent, *(each for each in named if each.patient not in known))
     ]
     text = table(["PATIENT", "HOSPITAL", "MAY READ", "LAST ASKED FOR RECORDS"], rows, "no patients")
-    return Answer({"practitioner": did} | fields, text)
+    return Answer({"practitioner": did} | fields, text).listing(rows, f"{who} has {counted(len(rows), 'patient')}.")
 
 
 def _reading_right(each: PractitionersPatient) -> str:

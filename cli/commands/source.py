@@ -35,7 +35,7 @@ from cli.layout import facts, printable, table
 from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
-from cli.summary import Mark, counted
+from cli.summary import Mark, Summary, counted
 from node.config import SOURCE_SEARCHES, Config, Home, load_config
 from node.source.bulk import JOB, MANIFEST, ExportError, ExportIndex, ExportWish, fetch_export
 from node.source.checks import check_emergency, check_file
@@ -135,9 +135,11 @@ def try_searches(home: Home, config: Config, number: str) -> Answer:
     if failed:
         setting = "change source.searches" if config.source.preset else "set source.preset"
         notes.append(f"{failed} searches fail or are incomplete. Permit them at the EHR, or {setting}; {_PAGE}")
-    shown = [[each["search"], each["found"], each["problem"] or "ok"] for each in rows]
+    shown = [[each.search, each.found, each.problem or "ok"] for each in checks]
     text, fields = table(["SEARCH", "FOUND", "RESULT"], shown, ""), {"searches": rows, "left_out": left_out}
-    return Answer({"fhir": ehr.base, **fields}, text, "\n".join(notes), Exit.ERROR if failed else Exit.OK)
+    return Answer({"fhir": ehr.base, **fields}, text, "\n".join(notes), Exit.ERROR if failed else Exit.OK).headed(
+        f"The EHR answers {len(checks) - failed} of {counted(len(checks), 'search', 'searches')} in full.", Mark.GOOD
+    )
 
 
 def _ehr(home: Home, config: Config) -> Ehr:
@@ -173,8 +175,8 @@ def status(session: Session) -> Answer:
         ("files waiting", waiting),
         ("problems", f"{found.problems}: caretrace source problems" if found.problems else 0),
     )
-    waits = f"{counted(found.waiting, 'file')} waiting, {counted(found.problems, 'problem')}."
-    sentence = "The EHR cannot be read." if found.outage else waits
+    waits = f"{counted(found.followed, 'file is', 'files are')} in step with the EHR."
+    sentence = "The EHR cannot be read." if found.outage else waits if found.fhir else "No EHR is connected by FHIR."
     return Answer(msgspec.to_builtins(found), facts(pairs), "", Exit.ERROR if found.outage else Exit.OK).headed(
         sentence, Mark.BAD if found.outage else Mark.WARNING if found.problems else None
     )
@@ -187,7 +189,9 @@ def problems(session: Session, limit: int) -> Answer:
     """List the entries of the EHR that were not filed, and the refused messages, the newest first."""
     found = session.node.get("/v1/source/problems", SourceProblems, limit=limit)
     more = [f"{found.count - limit} more; use --limit"] if found.count > limit else []
-    return Answer(msgspec.to_builtins(found), _listed(found.problems), "\n".join((*_questions(found.problems), *more)))
+    return Answer(
+        msgspec.to_builtins(found), _listed(found.problems), "\n".join((*_questions(found.problems), *more))
+    ).listing(found.problems, f"Copying from the EHR has {counted(found.count, 'problem')}.", Mark.WARNING)
 
 
 @source.command(
@@ -219,7 +223,10 @@ def pull(session: Session, patient: str, answers: tuple[str, ...], other_person:
     text += f"\n{_listed(found.problems)}" if found.problems else ""
     notes = _questions([each for each in found.problems if each.entry not in stated])
     notes += ["the next caretrace source import applies the answer"] * any(e.entry in stated for e in found.problems)
-    return Answer(msgspec.to_builtins(found), text, "\n".join(notes), Exit.ERROR if found.problems else Exit.OK)
+    return Answer(msgspec.to_builtins(found), text, "\n".join(notes), Exit.ERROR if found.problems else Exit.OK).said(
+        f"The file of {found.number} has {counted(found.copied, 'entry', 'entries')} of the EHR.",
+        body=_listed(found.problems) if found.problems else "",
+    )
 
 
 def _parse_answer(session: Session, text: str) -> tuple[str, str]:
@@ -272,7 +279,9 @@ def export(session: Session, target: Path, group: str, since: str) -> Answer:
         moment, count = fetch_export(ehr, ExportWish(group, ehr.plan.exported(), since), target, time.sleep)
     command = shlex.join(["caretrace", "source", "import", str(target)])
     note = f"next: {command}\nto export only later changes: --since {printable(moment)}"
-    return Answer({"folder": str(target), "files": count, "time": moment}, f"{count} files are in {target}", note)
+    return Answer({"folder": str(target), "files": count, "time": moment}, f"{count} files are in {target}", note).said(
+        f"Exported {counted(count, 'file')} to {target}."
+    )
 
 
 def _is_instant(text: str) -> bool:
@@ -324,9 +333,9 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str, 
         "faults": index.faults,
         "fault_count": index.fault_count,
     }
-    lines = [f"{count} patients {_STANDINGS.get(name, f'were left out: {name}')}" for name, count in standings.items()]
+    lines = [f"{count} patients {_standing(name)}" for name, count in standings.items()]
     lines += [f"records: {', '.join(f'{count} {name}' for name, count in results.items()) or 'none'}"]
-    lines += [f"{len(deleted)} resources were deleted; {withdrawn} of them were current here"] if deleted else []
+    deletions = [f"{len(deleted)} resources were deleted; {withdrawn} of them were current here"] if deleted else []
     notes = [
         f"{count} {printable(kind)} name no patient by id, and were left out" for kind, count in index.skipped.items()
     ]
@@ -337,7 +346,21 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str, 
     notes += [_MISSING.format(results["missing"])] if results["missing"] else []
     is_short = results["missing"] and index.extent.since_ms == 0
     has_failed = refused or index.faults or is_short or standings.keys() - _EXPECTED
-    return Answer(fields, "\n".join(lines), "\n".join(notes), Exit.ERROR if has_failed else Exit.OK)
+    done = Answer(fields, "\n".join(lines + deletions), "\n".join(notes), Exit.ERROR if has_failed else Exit.OK)
+    return done.summarised(lambda: _import_summary(standings, results, deletions))
+
+
+def _standing(name: str) -> str:
+    return _STANDINGS.get(name, f"were left out: {name}")
+
+
+def _import_summary(standings: Counter[str], results: Counter[str], deletions: Sequence[str]) -> Summary:
+    tables = (
+        table(["PATIENTS", "WHO"], [[count, _standing(name)] for name, count in standings.items()], ""),
+        table(["RECORDS", "NOW"], [[count, name] for name, count in results.items()], ""),
+    )
+    sentence = f"Added {counted(results['added'], 'record')} from an export of {counted(standings.total(), 'patient')}."
+    return Summary(sentence, deletions, "\n\n".join(filter(None, tables)))
 
 
 def _report(index: ExportIndex, missing: str) -> dict[str, Any]:

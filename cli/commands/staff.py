@@ -35,7 +35,8 @@ def name_staff(session: Session, who: str, name: str) -> Answer:
     The node signs the list and sends it to the nodes of the other members. Everybody who has a key on this network can
     ask for the name that belongs to a practitioner's code.
     """
-    return change_staff(session, names={find_did(session, who): check_staff_text(name)})
+    done = change_staff(session, names={find_did(session, who): check_staff_text(name)})
+    return done.said(f"Patients now see {who} as {name}." if name.strip() else f"Patients see no name for {who}.")
 
 
 @staff.command(

@@ -23,7 +23,7 @@ from caretrace.protocol.treatment import TREATMENT_DAYS_MAX, Reason
 from cli.command import Answer, Noun
 from cli.layout import facts, table
 from cli.options import OnePerson, any_case, concerned, reading, restricting
-from cli.summary import Mark, Summary, when
+from cli.summary import Mark, Summary, counted, when
 from cli.times import END, MOMENT
 from cli.writing import write
 
@@ -87,7 +87,9 @@ def list_treatments(session: Session, who: str) -> Answer:
     empty = "no treatment is declared" if found.is_ground else "on this network, treatments permit no reads"
     text = table(["MEMBER", "STATUS", "REASON", "START", "END"], rows, empty)
     may_read = any(each.status != "excluded" for each in found.treatments)
-    return Answer(fields, text, "The patient can object: caretrace treatment object MEMBER" if may_read else "")
+    return Answer(
+        fields, text, "The patient can object: caretrace treatment object MEMBER" if may_read else ""
+    ).listing(rows, f"{who} has {counted(len(rows), 'declared treatment')}.")
 
 
 @treatment.command("object", example="caretrace treatment object south --patient pia --node north")

@@ -25,4 +25,7 @@ def version() -> Answer:
     others = untested()
     text = facts([*fields.items(), ("dependencies", describe(others))])
     listed = None if others is None else [each._asdict() for each in others]
-    return Answer({**fields, "untested": listed}, text)
+    about = [f"Python {platform.python_version()}", "compiled" if IS_COMPILED else "not compiled"]
+    return Answer({**fields, "untested": listed}, text).said(
+        f"This is CareTrace {version_of('caretrace')}.", *about, f"dependencies: {describe(others)}", mark=None
+    )

@@ -8,11 +8,13 @@ import time
 from collections.abc import Sequence
 from datetime import datetime
 
-from caretrace.answers.members import Proposal, ProposalPage
+from caretrace.answers.members import Proposal
 from caretrace.client.errors import CareTraceError, Exit
-from caretrace.client.lookup import status_of
+from caretrace.client.lookup import ask, status_of
 from caretrace.client.sending import make_body, send
 from caretrace.client.session import Session
+from caretrace.operations.members import PROPOSALS
+from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.members import Propose, Upgrade, VoteOn
@@ -99,7 +101,7 @@ def _await_version(session: Session, me: Newcomer, accepted: Proposal, version: 
 def _await_decision(session: Session, me: Newcomer, version: int, *, votes: bool) -> Proposal:
     deadline, refusal = time.monotonic() + _PATIENCE_S, "too few founders have voted"
     while time.monotonic() < deadline:
-        proposals = session.node.get("/v1/proposals", ProposalPage).proposals
+        proposals = ask(session, PROPOSALS, NoQuestion())[0].proposals
         proposal = next((each for each in proposals if _is_upgrade(each, version)), None)
         # Attack: the proposer names a day in the far future, and the others approve it unseen.
         if proposal and datetime.fromisoformat(str(proposal.change.at)).timestamp() > time.time() + _PATIENCE_S:

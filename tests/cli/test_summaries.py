@@ -66,8 +66,8 @@ def test_an_import_counts_by_category_and_a_read_names_its_file_first(shared: Op
     record, out = listed.splitlines()[3].split()[0], shared.folder / "read.json"
     read = on_screen(shared, f"record get {record} --as pia --out {out} --node north")
 
-    assert words(first).startswith("✓ Added 46 of 46 entries as new records of pia. CATEGORY ADDED condition 3 lab")
-    assert words(again).startswith("✓ Added 0 of 46 entries as new records of pia. CATEGORY WAS HERE condition 3")
+    assert words(first).startswith("✓ Added 46 of 46 entries to pia's file. CATEGORY ADDED condition 3 lab")
+    assert words(again).startswith("✓ Added 0 of 46 entries to pia's file. CATEGORY WAS HERE condition 3")
     assert len(listed.splitlines()) == 3 + 46
     assert re.match(rf"✓ Wrote [\d.]+ \w+ to {out}\. The content matches the ledger", words(read))
 
@@ -82,9 +82,9 @@ def test_a_trail_and_the_list_of_requests_stay_tables(network: Operated) -> None
         on_screen(network, f"{each} pia --node north") for each in ("audit patient", "access list --patient")
     )
 
-    assert re.match(r"TIME \(\w+\) +WHO +WHAT +TX\n", trail)
-    assert re.match(r"LAST \(\w+\) +WHO +WHAT CAME OF IT +ID\n", accesses)
-    for listed in (trail.partition("\n\n")[0], accesses):
+    assert re.match(r"Found \d+ lines of the trail, the oldest first.\n\nTIME \(\w+\) +WHO +WHAT +TX\n", trail)
+    assert re.match(r"Found 1 request to read.\n\nLAST \(\w+\) +WHO +WHAT CAME OF IT +ID\n", accesses)
+    for listed in (trail.split("\n\n")[1], accesses):
         assert all(each in listed for each in ("ben, south", "laboratory", record[:12], "TREAT", "consent.denied"))
         assert max(map(len, listed.splitlines())) <= 80
     assert "Who looked" in trail
@@ -122,7 +122,7 @@ def test_each_sentence_is_about_a_call_and_names_only_what_the_call_has() -> Non
     for name, method in METHODS.items():
         placeholders = {each for _, each, _, _ in Formatter().parse(SENTENCES.get(name.partition("/")[0], "")) if each}
         # A call about its own signer leaves the person to its events.
-        assert placeholders - {"patient", "practitioner"} <= set(method.arguments.__struct_fields__), name
+        assert placeholders - {"patient", "practitioner", "member"} <= set(method.arguments.__struct_fields__), name
     assert SENTENCES.keys() <= METHODS.keys()
     assert all(field in METHODS[name].arguments.__struct_fields__ for name, (field, _) in NEGATIVES.items())
 
@@ -168,7 +168,7 @@ def test_a_list_with_many_columns_stays_a_table_and_loses_no_value() -> None:
 
     head, *lines = layout.table(columns, [[f"value-number-{number}" for number in range(9)]], "").splitlines()
 
-    assert re.findall(r"COLUMN-\d|DETAILS", head) == ["COLUMN-0", "COLUMN-1", "DETAILS"]
+    assert re.findall(r"COLUMN-\d", head) == columns[:5]
     assert re.findall(r"number-(\d)", "".join(lines)) == list("012345678")
     assert max(map(len, lines)) <= 80
 
@@ -192,7 +192,7 @@ def test_long_advice_is_wrapped_and_its_command_can_still_be_copied() -> None:
         ("members show south", "south validates."),
         ("ledger block 1", "Block 1 has "),
         ("ledger verify", "✓ The ledger is intact from block 0 to "),
-        ("consent research show --patient pia", "The research rule of pia: none."),
+        ("consent research show --patient pia", "pia has no research rule."),
     ],
 )
 def test_one_thing_is_shown_in_a_sentence_without_keys_or_hashes(shared: Operated, line: str, sentence: str) -> None:

@@ -98,12 +98,9 @@ def services_of(node: MemberNode, chain: LiveChain, **other: Any) -> Services:
         "catch_up": no_catching_up,
     }
     stated = other.pop("status", dict)
-    return Services(
-        **(parts | other),
-        status=lambda: status_with(
-            **{"name": node.name, "member": node.name, "height": chain.kept.head.header.height} | stated()
-        ),
-    )
+    own = {"name": node.name, "member": node.name}
+    parts["status"] = lambda: status_with(**own | {"height": chain.kept.head.header.height} | stated())
+    return Services(**(parts | other))
 
 
 @asynccontextmanager

@@ -29,7 +29,7 @@ from cli.local_time import hospital_zone, time_cell, zone_title
 from cli.lookup import actor_of, whom_to_ask
 from cli.options import any_case, concerned, reading, signing
 from cli.session import home_of_node
-from cli.summary import Summary
+from cli.summary import Summary, counted
 from cli.times import SINCE, UP_TO
 
 
@@ -130,6 +130,7 @@ def list_accesses(
     text = table(columns, rows, "the ledger has no request")
     brief = table([columns[0], "WHO", "WHAT CAME OF IT", "ID"], map(_brief_row, rows), text)
     listed = Answer(fields, text, "\n".join(silent)).summarised(lambda: Summary(body=brief))
+    listed = listed.listing(rows, f"Found {counted(sum(each.count for each in page.accesses), 'request')} to read.")
     return replace(listed, text=text + whom_to_ask(lines))
 
 

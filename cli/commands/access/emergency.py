@@ -58,8 +58,8 @@ from cli.command import Answer, Verb
 from cli.layout import facts, short, table
 from cli.lookup import actor, actor_of
 from cli.options import FILE, any_case, concerned, reading, signing, writing
-from cli.summary import Mark, Summary, listed, when
-from cli.writing import answer, confirm_second, write, write_call
+from cli.summary import Mark, Summary, counted, listed, when
+from cli.writing import answer, awaiting_second, confirm_second, write, write_call
 
 # --- Opening and reviewing --------------------------------------------------------------------------------------------
 
@@ -251,7 +251,10 @@ def cases(
     found = list(islice(entries_of(session, EMERGENCIES, question, Emergency), limit))
     rows = [_case_row(session, each) for each, _ in found]
     columns = ["CASE", "STATUS", "PATIENT", "BY", "MEMBER", "REASON", "OPENED", "UNTIL", "REVIEW BY", "REVIEWED BY"]
-    return Answer({"cases": [fields for _, fields in found]}, table(columns, rows, "no emergencies"))
+    text = table(columns, rows, "no emergencies", minor=("UNTIL", "REASON", "MEMBER"))
+    waiting = sum(each.status == "open" for each, _ in found)
+    sentence = f"Found {counted(len(rows), 'emergency', 'emergencies')}. Not reviewed yet: {waiting or 'none'}."
+    return Answer({"cases": [fields for _, fields in found]}, text).listing(rows, sentence)
 
 
 def _case_row(session: Session, case: Emergency) -> list[object]:
@@ -384,8 +387,7 @@ def _draft_for_second(session: Session, key: Key, second_name: str, arguments: V
     write_draft(file, body, signature)
     fields = {"status": "unsigned", "file": str(file), "second": did, "member": other.member}
     sign = f"caretrace access second {shlex.quote(file.name)}"
-    after = f"{second_name} of {other.member} must sign {file} within an hour: {sign}"
-    return Answer(fields, after)
+    return awaiting_second(fields, f"{second_name} of {other.member} must sign {file} within an hour", sign)
 
 
 @click.command("second", cls=Verb, example="caretrace access second case.json --as dora --node east")

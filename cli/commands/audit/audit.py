@@ -35,6 +35,7 @@ from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zon
 from cli.lookup import actor
 from cli.options import any_case, concerned, reading
 from cli.own_log import AccessHistory, answer_list, show_list, show_repeats
+from cli.summary import Mark, counted, when
 from cli.times import SINCE, UP_TO
 from cli.trail_forms import (
     NAMED,
@@ -261,6 +262,10 @@ def _trail_answer(
         del fields["withheld"]
     note = "Some records may be hidden from you. Their lines, and some others, are left out."
     answer = trail_answer(session, fields, form, columns)
+    if form == "table":
+        answer = answer.listing(
+            found.entries, f"Found {counted(len(found.entries), 'line')} of the trail, the oldest first."
+        )
     return replace(answer, note=note) if found.withheld else answer
 
 
@@ -435,7 +440,8 @@ def _findings_answer(
         table(["FOUND", "TIMES"], counts.items(), ""),
         table(["EMERGENCIES OPENED BY", "MEMBER", "TIMES"], rows, ""),
     ]
-    return replace(told, text="\n\n".join(filter(None, (*tables, told.text))))
+    told = replace(told, text="\n\n".join(filter(None, (*tables, told.text))))
+    return told.headed(f"Found {counted(counts.total(), 'line') if counts else 'nothing'} to look into.")
 
 
 # --- The accounting of disclosures ------------------------------------------------------------------------------------
@@ -554,11 +560,10 @@ def disclosures(
     rows = with_local_times(entries, zone := hospital_zone(session))
     if form == "excel":
         return Answer(fields, note=note, data=as_spreadsheet(rows, _DISCLOSURE_FIELDS))
-    return Answer(
-        fields,
-        as_csv(rows, _DISCLOSURE_FIELDS) if form == "csv" else _disclosures_table(listed, zone, is_whole=is_whole),
-        note,
-    )
+    if form == "csv":
+        return Answer(fields, as_csv(rows, _DISCLOSURE_FIELDS), note)
+    sentence = f"Found {counted(sum(each.count for each in listed), 'disclosure')} since {when(since)}."
+    return Answer(fields, _disclosures_table(listed, zone, is_whole=is_whole), note).listing(listed, sentence)
 
 
 def _six_years_ago() -> int:
@@ -669,7 +674,12 @@ def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool)
         ]
         for each in listed
     ]
-    return table([*columns, *(["WHY LEFT OUT"] if is_whole else [])], rows, "no disclosures that the rule requires")
+    return table(
+        [*columns, *(["WHY LEFT OUT"] if is_whole else [])],
+        rows,
+        "no disclosures that the rule requires",
+        minor=("NODE ADDRESS", "TX", "LAST"),
+    )
 
 
 # --- Showing a proved trail -------------------------------------------------------------------------------------------
@@ -704,7 +714,14 @@ def _proved_trail(session: Session, did: str, query: Query, form: str, without: 
     columns = OF_PATIENT if len(trails) == 1 else (*OF_PATIENT[:1], "PATIENT", *OF_PATIENT[1:])
     shown = replace(trail_answer(session, fields, form, columns), exit_code=Exit.OK if is_proved else Exit.UNVERIFIED)
     words = "\n".join(said)
-    return replace(shown, text=f"{shown.text}\n\n{words}") if form == "table" else replace(shown, note=words)
+    if form != "table":
+        return replace(shown, note=words)
+    verdict, mark = (
+        ("None is missing", Mark.GOOD) if trail.is_complete and is_proved else ("Others may be missing", Mark.WARNING)
+    )
+    return shown.followed_by(f"\n\n{words}").headed(
+        f"Verified {counted(len(lines), 'line')} of the trail. {verdict}.", mark
+    )
 
 
 def _statement(who: str, trail: VerifiedTrail) -> str:

@@ -20,6 +20,7 @@ from cli.commands.audit.log_import import preview, refusal_table
 from cli.import_files import files_in, named_columns, read_parts, unreadable
 from cli.options import reading
 from cli.session import home_of_node
+from cli.summary import counted
 from node.access_log.days import zone_name
 from node.access_log.formats import LOG_TITLES, Delivery, read_fields
 from node.access_log.intake import FormError, HeaderError, Intake, Report
@@ -83,7 +84,7 @@ def propose_source(session: Session, name: str, file: Path, columns: Sequence[st
     text = "\n\n".join(filter(None, (settings.strip(), lines, refusal_table(report), step)))
     return Answer(
         fields, text, "\n".join(notes), exit_code=Exit.OK if report.lines and not report.refused else Exit.ERROR
-    )
+    ).said(f"These settings read {counted(report.lines, 'line')} from {file.name}.", body=text)
 
 
 def _columns_of(file: Path, source: LogSource, named: Mapping[str, str]) -> dict[LogColumn, str | tuple[str, ...]]:

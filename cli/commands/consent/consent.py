@@ -293,10 +293,9 @@ def check(
         sentence = (
             f"{reader} {'could' if is_permitted else 'could not'} read {short(question['record'])} for {why} now."
         )
-        body = facts(
-            (name, value) for name, value in text.items() if name not in ("decision", "height") and value != "ok"
-        )
-        return Summary(sentence, body=body, mark=Mark.GOOD if is_permitted else Mark.BAD)
+        about = {"why": decided.because or decided.message, "ground": decided.ground, "try": text.get("hint")}
+        body = facts((name, value or None) for name, value in about.items())
+        return Summary(sentence, [] if is_permitted else [decided.code], body, Mark.GOOD if is_permitted else Mark.BAD)
 
     return Answer(fields, facts(text.items()), note or may_refuse(decided.may_refuse or [])).summarised(summary)
 
@@ -405,7 +404,9 @@ def _change_team(
 def list_teams(session: Session, who: str) -> Answer:
     """List a patient's care teams and their members."""
     found, fields = ask(session, operations.CARE_TEAMS, OfPatient(find_did(session, who)))
-    return Answer(fields, _teams_table(session, found.care_teams))
+    return Answer(fields, _teams_table(session, found.care_teams)).listing(
+        found.care_teams, f"{who} has {counted(len(found.care_teams), 'care team')}."
+    )
 
 
 @team.command("show", example="caretrace consent team show t-mfrgg --node north")
@@ -415,7 +416,9 @@ def list_teams(session: Session, who: str) -> Answer:
 def show_team(session: Session, team_id: str) -> Answer:
     """Show the members of a care team."""
     found, fields = ask(session, operations.CARE_TEAM, operations.OneTeam(find_id(session, IdKind.TEAM, team_id)))
-    return Answer(fields, _teams_table(session, [found]))
+    return Answer(fields, _teams_table(session, [found])).headed(
+        f"The care team has {counted(len(found.practitioners), 'member')}."
+    )
 
 
 def _teams_table(session: Session, teams: Sequence[answers.CareTeam]) -> str:
@@ -812,7 +815,10 @@ def _tried(session: Session, patient: str, draft: Grant | Exclude) -> Answer:
         [each.time, wallet.shown(each.actor), f"{each.category} for {each.purpose}", _DECISIONS[each.decision]]
         for each in readings
     ]
-    sentence = f"Of {counted(len(readings), 'earlier request')}, the draft {said}."
+    permitted, refused, _ = summary.values()
+    sentence = (
+        f"The draft would permit {permitted} of {counted(len(readings), 'earlier request')}, and refuse {refused}."
+    )
     return Answer(fields | summary, text, may_refuse(elsewhere)).said(
         sentence, body=table(["TIME", "WHO", "ASKED FOR", "THE DRAFT"], rows, ""), mark=None
     )

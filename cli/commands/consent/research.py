@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import click
 
+from caretrace.answers import study as answers
 from caretrace.answers.study import PatientResearch, SealedChoices, Study
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json, as_answer
@@ -42,8 +43,9 @@ from cli.sealed_research import (
     research_of,
     seal_rule,
 )
+from cli.summary import listed
 from cli.times import END
-from cli.writing import write
+from cli.writing import reworded, write
 
 
 @click.group("research", cls=Noun)
@@ -105,8 +107,13 @@ def set_rule(
         detail = "only the patient can permit a kind of research in advance; a guardian decides about each study"
         raise usage_error(detail, f"caretrace consent grant {grant}")
     if is_sealing(session):
-        return _set_sealed(session, key, rule)
-    return write(session, key, "consent.set_research_rule", SetResearchRule(rule), _followed)
+        done = _set_sealed(session, key, rule)
+    else:
+        done = write(session, key, "consent.set_research_rule", SetResearchRule(rule), _followed)
+    kind, records = ", ".join((permission, *diseases, *modifiers)), f"{listed(rule.categories)} records".strip()
+    limits = ", within limits" if members or researchers or studies or until_s else ""
+    sentence = f"{key.name} permits research ({kind}) with their {records}{limits}."
+    return reworded(done, lambda: sentence, keeps_fields=True)
 
 
 def _set_sealed(session: Session, key: Key, rule: ResearchRule) -> Answer:
@@ -206,8 +213,10 @@ def show_rule(session: Session, who: str) -> Answer:
     columns = ["STUDY", "VERSION", "BECAUSE THE RULE PERMITS"]
     rows: list[list[object]] = [[each.study, each.version, each.reason and each.reason.permission] for each in studies]
     text = facts(fields["rule"].items()) if rule else "no research rule"
-    terms = facts((name, value) for name, value in (fields["rule"] or {}).items() if value and name != "status")
-    sentence = f"The research rule of {session.wallet.shown(found.patient)}: {rule.status if rule else 'none'}."
+    terms = _terms(session, rule) if rule else ""
+    sentence = (
+        f"{session.wallet.shown(found.patient)} has {'a' if rule and rule.status == 'set' else 'no'} research rule."
+    )
     shown = Answer(fields, text).said(sentence, body=terms, mark=None)
     if not sealed:
         return shown.followed_by(f"\n\n{table(columns, rows, 'takes part in no open study')}{about}")
@@ -218,6 +227,22 @@ def show_rule(session: Session, who: str) -> Answer:
     parts = [text, table([*columns, "SINCE", "LAST PULLED"], rows, empty), table(["WITHDRAWN FROM", "TIME"], left, "")]
     note = _rule_note(sealed, found.wrongly_matched or [], is_checked=bool(fields["sealed"].get("checked")))
     return replace(shown, text="\n\n".join(filter(None, parts)) + about, note=note)
+
+
+def _terms(session: Session, rule: answers.ResearchRule) -> str:
+    terms = {
+        "permits": rule.permission,
+        "diseases": rule.diseases,
+        "conditions": rule.modifiers,
+        "categories": rule.categories,
+        "members": rule.members,
+        "researchers": [*map(session.wallet.shown, rule.researchers or ())],
+        "studies": rule.studies,
+        "set": rule.time,
+        "until": rule.until,
+        "ended": rule.ended,
+    }
+    return facts((name, value or None) for name, value in terms.items())
 
 
 def _about_study(study: Study) -> Json:

@@ -70,6 +70,7 @@ from cli.founding.spoken_words import card_words
 from cli.layout import facts
 from cli.options import FILE, writing
 from cli.passphrases import Passphrases
+from cli.summary import counted
 from cli.writing import AnswerFields, answer
 
 # --- The file that officers sign --------------------------------------------------------------------------------------
@@ -447,7 +448,9 @@ def _proposing_call(session: Session, proposal: bytes) -> Transaction | None:
 def file_answer(file: OfficerFile, path: Path) -> Answer:
     """Show a file for officers, and what to do with it next."""
     step = f"caretrace members sign {path} --key KEY" if file.missing else f"caretrace members send {path}"
-    return Answer({"file": str(path), **file.fields()}, f"{file.text()}\n\nNothing is sent yet. Next: {step}")
+    return Answer({"file": str(path), **file.fields()}, f"{file.text()}\n\nNothing is sent yet. Next: {step}").headed(
+        f"{path} needs {counted(file.missing, 'more signature')}." if file.missing else f"{path} has all signatures."
+    )
 
 
 def send_signed(session: Session, body: bytes, signatures: Sequence[bytes], made: AnswerFields) -> Answer:

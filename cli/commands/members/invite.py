@@ -73,10 +73,15 @@ def invite(session: Session, name: str, out: Path | None) -> Answer:
     place = out or Path(f"{name}.invite")
     fields = invite_fields(load_invite(data)) | {"file": str(place)}
     write_private(place, data, replace=True)
-    return Answer(
-        fields,
-        f"{facts(fields.items())}\n\nSend it to the hospital, and tell them chain_id and service_key by telephone.",
+    done = Answer(fields, facts(fields.items())).said(
+        f"Wrote the invite for {name} to {place}.", body=to_compare(load_invite(data))
     )
+    return done.followed_by("\n\nSend it to the hospital, and tell them chain_id and service_key by telephone.")
+
+
+def to_compare(found: VerifiedInvite) -> str:
+    """Write what the two hospitals compare by telephone."""
+    return facts([("chain_id", found.genesis.chain_id.hex()), ("service_key", found.invite.service_key.hex())])
 
 
 def _call(session: Session, invitation: Invitation, out: Path | None) -> Answer:

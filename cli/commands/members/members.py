@@ -88,7 +88,7 @@ from cli.commands.members.calls import (
 )
 from cli.founding.spoken_words import card_words
 from cli.home import appoint, as_owner, home_option, listening_at, load_card, load_genesis, move_card, running_pid
-from cli.layout import facts, printable, short, table
+from cli.layout import briefly, facts, is_brief, printable, short, table
 from cli.lookup import find_evidence
 from cli.options import FILE, FOLDER, INPUT, allow_fewer, any_case, passphrase, reading, signing, writing
 from cli.passphrases import Passphrases
@@ -97,7 +97,7 @@ from cli.session import home_of_node
 from cli.settings_file import with_settings
 from cli.summary import Summary, counted
 from cli.times import MOMENT
-from cli.writing import answer
+from cli.writing import answer, reworded
 from node.config import Config, Home, load_config, multiaddr, parse_config, parse_multiaddr
 
 
@@ -225,16 +225,19 @@ def proposals(session: Session, only_open: bool, limit: int) -> Answer:
     found = list(islice(((each, fields) for each, fields in listed if not only_open or _is_open(each)), limit))
     cards = filter(None, (_card_in(each) for each, _ in found))
     note = "\n".join(filter(None, (*map(_card_note, cards), _add_left_behind(session, found))))
-    text = table(_PROPOSAL_COLUMNS, [_proposal_row(each) for each, _ in found], "nothing is proposed")
-    return Answer({"proposals": [fields for _, fields in found]}, text, note)
+    text = table(
+        _PROPOSAL_COLUMNS,
+        [_proposal_row(session, each) for each, _ in found],
+        "nothing is proposed",
+        minor=("BY", "UNTIL"),
+    )
+    return Answer({"proposals": [fields for _, fields in found]}, text, note).listing(
+        found, f"Found {counted(len(found), 'proposal')}. Open: {sum(_is_open(each) for each, _ in found) or 'none'}."
+    )
 
 
-def _proposal_row(proposal: Proposal) -> list[object]:
-    change = proposal.change
-    until = proposal.until
+def _change_words(session: Session, change: ProposedChange) -> str:
     if change.kind == "upgrade":
-        # Votes after the time of an upgrade have no effect.
-        until = min(until, str(change.at))
         what = "upgrade to" if change.holds else "cancel the upgrade to"
         words: list[object] = [what, "version", change.version, "at", change.at]
     elif change.kind == "treatment_ground":
@@ -249,8 +252,48 @@ def _proposal_row(proposal: Proposal) -> list[object]:
         words = ["admit", change.name, "as", joining_words(change.role or "", treats=bool(change.treats))]
     elif change.kind == "treating":
         words = [change.name, "treats patients" if change.treats else "treats no patients"]
+    elif is_brief():
+        return _plain_words(session, change)
     else:
         words = [change.kind, change.name, change.role, change.office, change.prefix]
+    return " ".join(str(word) for word in words if word)
+
+
+def _plain_words(session: Session, change: ProposedChange) -> str:
+    """Say whether a change gives a right or ends it. Pipes get only its kind and its subjects."""
+    match change.kind:
+        case "prefix":
+            return f"{change.name} {'gets' if change.holds else 'loses'} the company prefix {change.prefix}"
+        case "regulator":
+            return f"{change.name} {'oversees' if change.regulates else 'no longer oversees'} products"
+        case "role":
+            return f"{change.name} gets the role {change.role}"
+        case "appoint":
+            office = f"gets the office {change.office}" if change.office else "loses their office"
+            return f"{session.wallet.shown(change.practitioner or '')} of {change.name} {office}"
+    return f"{change.kind} {change.name}"
+
+
+def _with_tally(session: Session, done: Answer, call: Value) -> Answer:
+    """Say in a terminal what a member has proposed or voted on, and how the vote stands."""
+    act = f"votes {'for' if call.approve else 'against'}" if isinstance(call, VoteOn) else "proposes"
+
+    def sentence() -> str:
+        found, _ = ask(session, PROPOSAL, OneProposal(done.fields["proposal"]))
+        tally = (
+            f"has {found.approvals} of the {found.quorum} votes that it needs"
+            if _is_open(found)
+            else f"is {found.status}"
+        )
+        return briefly(f"{done.fields['member']} {act}: {_change_words(session, found.change)}. The proposal {tally}.")
+
+    return reworded(done, sentence)
+
+
+def _proposal_row(session: Session, proposal: Proposal) -> list[object]:
+    change = proposal.change
+    # Votes after the time of an upgrade have no effect.
+    until = min(proposal.until, str(change.at)) if change.kind == "upgrade" else proposal.until
     counts: list[int | None] = [proposal.approvals, proposal.rejections, proposal.quorum]
     if not _is_open(proposal):
         # The node counts as if it decided now, and the validators may have changed since the decision.
@@ -258,7 +301,7 @@ def _proposal_row(proposal: Proposal) -> list[object]:
         counts = [approved.count(True), approved.count(False), None]
     return [
         short(proposal.proposal),
-        " ".join(str(word) for word in words if word),
+        _change_words(session, change),
         proposal.member,
         proposal.status,
         *counts,
@@ -555,13 +598,17 @@ def _propose(
     if not despite_silent:
         _require_turnout(session, arguments)
     try:
-        return write_for_organisation(session, signer, signer.member(session), arguments, decided)
+        return _decide(session, signer, arguments)
     except CareTraceError as error:
         if error.code == "proposal.already_open":
             same = (each for each in _open_proposals(session) if _proposes(each, change))
             if found := next(same, None):
                 _pointing_to(error, found.proposal)
         raise
+
+
+def _decide(session: Session, signer: Signer, call: Value) -> Answer:
+    return _with_tally(session, write_for_organisation(session, signer, signer.member(session), call, decided), call)
 
 
 def _proposes(proposal: Proposal, change: Change) -> bool:
@@ -607,7 +654,7 @@ def vote(session: Session, proposal: str, reject: bool, signer: Signer, despite_
         say(_card_note(card))
     if not despite_silent:
         _require_turnout(session, arguments)
-    answer = write_for_organisation(session, signer, signer.member(session), arguments, decided)
+    answer = _decide(session, signer, arguments)
     if "decision" not in answer.fields:
         return answer
     found = ask(session, PROPOSAL, OneProposal(IdKind.PROPOSAL.id(raw)))[0]
@@ -845,7 +892,8 @@ def object_to(session: Session, signer: Signer) -> Answer:
         raise CareTraceError(
             "officers.not_found", detail, hint="to reject an open proposal: caretrace members vote --reject"
         )
-    return write_for_organisation(session, signer, member, SetOfficers(officers_of(member)), _officers_fields)
+    done = write_for_organisation(session, signer, member, SetOfficers(officers_of(member)), _officers_fields)
+    return reworded(done, lambda: f"The appointment of new officers is stopped. {member.name} keeps its keys.")
 
 
 def _officers_fields(committed: Receipt) -> dict[str, Any]:
@@ -910,6 +958,8 @@ def send(session: Session, paths: tuple[Path, ...], despite_silent: bool) -> Ans
         if isinstance(call, ReplaceKeys):
             _await_others(session)
         done = send_signed(session, *next(iter(complete.items())), made)
+    if made is decided:
+        return _with_tally(session, done, call)
     return replace(done, note=_FINISH_REKEY) if isinstance(call, ReplaceKeys) else done
 
 

@@ -46,6 +46,7 @@ from cli.layout import table
 from cli.options import FILE, FOLDER, allow_fewer, any_case, passphrase, reading
 from cli.passphrases import Passphrases
 from cli.session import home_of
+from cli.summary import counted
 from node.config import Home
 
 # --- The file ---------------------------------------------------------------------------------------------------------
@@ -255,7 +256,9 @@ def warning_without_vote(standing: Status, named: Reopening) -> str:
 
 def _answer_of(file: ReopeningFile, place: Path, after: str) -> Answer:
     """Describe the reopening, its file, and the next step."""
-    return Answer(file.fields() | {"file": str(place)}, f"{file.words()}\n\nThe file is {place}; {after}")
+    state = f"needs {counted(file.missing, 'more signature')}" if file.missing else "has enough signatures"
+    text = f"{file.words()}\n\nThe file is {place}; {after}"
+    return Answer(file.fields() | {"file": str(place)}, text).headed(f"The recovery {state}.")
 
 
 # --- caretrace members recover ----------------------------------------------------------------------------------------
@@ -344,7 +347,7 @@ def sign(
     after = "pass it on to the other organisations" if signed.missing else "each operator: members recover apply"
     answer = _answer_of(signed, reopening_file, after)
     told = f"\n\n{_IN_FLIGHT}\n{chr(10).join(in_flight)}" if in_flight else ""
-    return Answer(answer.fields | {"in_flight": in_flight}, answer.text + told)
+    return answer.with_fields(in_flight=in_flight).followed_by(told)
 
 
 def _confirm(file: ReopeningFile) -> None:
@@ -439,7 +442,11 @@ def apply(files: tuple[Path, ...], home: Path | None, genesis_file: Path | None)
         raise CareTraceError("recovery.refused", now.recovery.is_, exit_code=Exit.REFUSED)
     after = f"the node is in epoch {now.epoch}" if now else f"now: caretrace start {home_option(place.path)}"
     answer = _answer_of(file, place.reopening_file, after)
-    return Answer(answer.fields | {"home": str(place.path), "epoch": now.epoch if now else None}, answer.text)
+    return answer.with_fields(home=str(place.path), epoch=now.epoch if now else None).said(
+        f"The recovery is applied in {place.path}.",
+        f"validators: {', '.join(each.name for each in file.reopening.validators.validators)}",
+        after,
+    )
 
 
 def _is_waiting(standing: Status) -> bool:
@@ -559,7 +566,7 @@ def draft(
     )
     answer = _answer_of(file, out, after_words)
     if warning := warnings_of(standing, named):
-        return Answer(answer.fields | {"warning": warning}, f"{answer.text}\n\n{warning}")
+        return answer.with_fields(warning=warning).followed_by(f"\n\n{warning}")
     return answer
 
 

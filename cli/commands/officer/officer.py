@@ -144,7 +144,9 @@ def find(session: Session, words: Sequence[str], born: str, by: str) -> Answer:
         for each in found.patients
     ]
     text = table(("NAME", "BORN", "NUMBERS", "DID", "COMPLAINTS"), rows, "nobody found")
-    return Answer(fields, text, "there are more: add the given name, or --born" * found.more)
+    return Answer(fields, text, "there are more: add the given name, or --born" * found.more).listing(
+        rows, f"Found {counted(len(rows), 'patient')}."
+    )
 
 
 def _one_patient(session: Session, text: str, by: str) -> tuple[answers.KnownPatient, Json]:
@@ -198,7 +200,9 @@ def complaints(session: Session, **asked: Any) -> Answer:
     found, fields = _ask(session, operations.COMPLAINTS, **asked)
     rows = [[each.number, _patient(each.patient), _day(each.due), each.note] for each in found.complaints]
     text = table(("COMPLAINT", "PATIENT", "DUE", "NOTE"), rows, "no complaint is open")
-    return Answer(fields, text, _cut(len(rows), found.total))
+    return Answer(fields, text, _cut(len(rows), found.total)).listing(
+        rows, f"{counted(found.total, 'complaint is', 'complaints are')} open."
+    )
 
 
 @officer.command(example="caretrace officer patient B-2026-17 --for-patient --unfold --node north")
@@ -226,7 +230,8 @@ def patient(session: Session, words: Sequence[str], form: str, by: str, **flags:
     if line:
         listed = replace(listed, note=f"{listed.note}\nThis lists only accesses with the number {line}.".strip())
     text = f"{_about(found)}\n\n{listed.text}" if form == "table" else listed.text
-    return replace(listed, fields=listed.fields | {"patient": fields}, text=text)
+    shown = replace(listed, fields=listed.fields | {"patient": fields}, text=text, summary=None)
+    return shown.headed(whole.sentence) if form == "table" else shown
 
 
 def _accounts(session: Session, people: Iterable[str], by: str) -> list[str]:
@@ -374,7 +379,12 @@ def unusual(session: Session, form: str, **asked: Any) -> Answer:
                 ("why", found.reasons or None),
             ]
         ),
-        table(("LOOK", "WHY", *_VISIT, "VERDICT"), rows, "The checks that ran have found nothing."),
+        table(
+            ("LOOK", "WHY", *_VISIT, "VERDICT"),
+            rows,
+            "The checks that ran have found nothing.",
+            minor=("DATA", "ACCESSES"),
+        ),
     ]
     note = "\n".join([*_gaps(found.gaps), _cut(len(rows), found.unusual)]).strip()
     return _in_form(
@@ -573,7 +583,10 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
         facts(about),
         table(("KIND OF DATA", "PATIENTS"), ([each.kind, each.patients] for each in found.kinds), ""),
         table(
-            ("NAME", "BORN", "NUMBERS", "FIRST", "LAST", "ACCESSES", "DATA", "TREATED"), rows, "No patient is listed."
+            ("NAME", "BORN", "NUMBERS", "FIRST", "LAST", "ACCESSES", "DATA", "TREATED"),
+            rows,
+            "No patient is listed.",
+            minor=("FIRST", "LAST"),
         ),
     ]
     sources = (
@@ -607,7 +620,12 @@ def deliveries(session: Session, **asked: Any) -> Answer:
         ]
         for each in found.deliveries
     ]
-    text = table(("DELIVERY", "SOURCE", "FILE", "IMPORTED", "DAYS", "NEW LINES", "MISTAKEN"), rows, "no file is listed")
+    text = table(
+        ("DELIVERY", "SOURCE", "FILE", "IMPORTED", "DAYS", "NEW LINES", "MISTAKEN"),
+        rows,
+        "no file is listed",
+        minor=("DAYS",),
+    )
     return Answer(
         fields, "\n".join([text, "", *map(delivered_days, found.coverage)]), _cut(len(rows), found.total)
     ).headed(f"The log has lines from {counted(found.total, 'file')}.")
@@ -635,7 +653,9 @@ def mistake(session: Session, delivery: str, whose: str, line: str, reason: str,
         session, operations.MISTAKE, by, delivery=delivery, patient=patient, line="".join(line.split()), reason=reason
     )
     own = f"{done.own} lines are your own looks, and were not marked: ask a deputy" * bool(done.own)
-    return Answer(fields, f"Lines marked as mistaken: {done.marked}. The next seal covers the marks.", own)
+    return Answer(fields, f"Lines marked as mistaken: {done.marked}. The next seal covers the marks.", own).said(
+        f"Marked {counted(done.marked, 'line')} as mistaken. The next seal covers the marks."
+    )
 
 
 @officer.command(example="caretrace officer notes --from 7d --node north")
@@ -654,7 +674,9 @@ def notes(session: Session, **asked: Any) -> Answer:
         for each in found.notes
     ]
     text = table(("TIME", "WHO", "LOGGED IN", "LIST", "ABOUT"), rows, "nothing is noted")
-    return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more)
+    return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more).listing(
+        rows, f"Found {counted(len(rows), 'look')} by officers."
+    )
 
 
 @officer.command(example="caretrace officer signatures --from 7d --node north")
@@ -666,4 +688,6 @@ def signatures(session: Session, **asked: Any) -> Answer:
         [_time(each.time), each.name, each.sub, each.office, each.method, each.transaction] for each in found.signatures
     ]
     text = table(("TIME", "WHO", "ACCOUNT", "OFFICE", "CALL", "TRANSACTION"), rows, "nothing was signed")
-    return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more)
+    return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more).listing(
+        rows, f"Found {counted(len(rows), 'signature')} of offices."
+    )

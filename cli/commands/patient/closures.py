@@ -6,7 +6,7 @@ from functools import partial
 import click
 import msgspec
 
-from caretrace.answers.patient_names import Freeze, Freezes
+from caretrace.answers.patient_names import Freezes
 from caretrace.client.errors import usage_error
 from caretrace.client.lookup import ask, find_did
 from caretrace.client.session import Session
@@ -28,7 +28,7 @@ from cli.commands.patient.names import move
 from cli.commands.patient.unclaimed import find_file
 from cli.layout import facts, printable, table
 from cli.options import reading, user_name
-from cli.summary import counted
+from cli.summary import Mark, counted
 
 _patient = click.argument("patient", metavar="NUMBER|DID")
 _reason = click.option("--reason", required=True, help="Why. The hospital's node keeps it.")
@@ -50,7 +50,8 @@ def undo_claim(session: Session, number: str, reason: str, who: str | None) -> A
     # If the file has another number too, its undecided records may be the wrong person's own.
     moved = move(session, wish(all=not ask(session, MOVE_NUMBERS, wish(all=True, dry_run=True))[0].kept_numbers))
     text = f"{facts([('frozen', undone.frozen), ('new file', undone.patient)])}\n\n{moved.text}"
-    return replace(moved, fields=moved.fields | {"frozen": undone.frozen}, text=text)
+    done = replace(moved, fields=moved.fields | {"frozen": undone.frozen}, text=text)
+    return done.headed(f"The claim is undone, and the file that was claimed with {number} is frozen.", Mark.GOOD)
 
 
 @click.command("freeze", cls=Verb, example="caretrace patient freeze 4712 --reason 'claim in doubt' --node north")
@@ -88,13 +89,6 @@ def freezes(session: Session) -> Answer:
     return _freezes(ask(session, FREEZES, NoQuestion())[0], "no file is frozen")
 
 
-def _freeze_words(freeze: Freeze) -> str:
-    waiting = f"not told yet: {', '.join(freeze.not_told)}" if freeze.not_told else ""
-    return "; ".join(
-        filter(None, (f"{freeze.time} at {freeze.member}", freeze.by and f"by {freeze.by}", freeze.reason, waiting))
-    )
-
-
 def _freezes(found: Freezes, if_none: str) -> Answer:
     rows = [
         [e.patient, e.time, e.member, printable(e.by or "-"), printable(e.reason or "-"), " ".join(e.not_told) or "-"]
@@ -102,10 +96,9 @@ def _freezes(found: Freezes, if_none: str) -> Answer:
     ]
     heads = ["FILE", "FROZEN", "AT", "BY", "REASON", "NOT TOLD YET"]
     shown = Answer(msgspec.to_builtins(found), table(heads, rows, if_none))
-    if not found.freezes:
-        return shown
-    brief = table(["FILE", "FROZEN"], [[each.patient, _freeze_words(each)] for each in found.freezes], "")
-    return shown.said(f"Frozen: {counted(len(rows), 'file')}.", body=brief, mark=None)
+    brief = table([*heads[1:], heads[0]], [[*rest, file] for file, *rest in rows], "")
+    sentence = f"{counted(len(rows), 'file is', 'files are')} frozen." if rows else f"{if_none.capitalize()}."
+    return shown.said(sentence, body=brief, mark=None)
 
 
 @click.command("other-files", cls=Verb, example="caretrace patient other-files 4712 --node south")
@@ -132,4 +125,6 @@ def other_files(session: Session, patient: str, separate: str | None, reason: st
     ]
     note = f"sensitive records stay closed until these hospitals answer: {', '.join(found.unanswered)}"
     text = table(["FILE", "HOSPITAL", "SEPARATED"], rows, "no other file is known")
-    return Answer(msgspec.to_builtins(found), text, note if found.unanswered else "")
+    return Answer(msgspec.to_builtins(found), text, note if found.unanswered else "").listing(
+        rows, f"{counted(len(rows), 'other file')} may belong to this patient."
+    )

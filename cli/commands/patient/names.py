@@ -39,7 +39,7 @@ from cli.layout import facts, printable, table
 from cli.local_time import hospital_zone, local_time
 from cli.options import reading, user_name
 from cli.progress import Progress
-from cli.summary import Summary
+from cli.summary import Mark, Summary, counted
 from node.access_log.intake import FORGET
 from node.fhir.elements import URI_SYSTEM
 
@@ -120,7 +120,9 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
     fields = {"patients": msgspec.to_builtins(found.patients), "unanswered": found.unanswered}
     silent = printable(", ".join(found.unanswered))
     note = f"no answer from {silent}: the patient may be known there; search again" if silent else ""
-    return Answer(fields, table(columns, rows, "nobody found"), note)
+    return Answer(fields, table(columns, rows, "nobody found"), note).listing(
+        rows, f"Found {counted(len(rows), 'patient')}."
+    )
 
 
 @click.command("forget", cls=Verb, example="caretrace patient forget --patient pia --node north")
@@ -205,7 +207,9 @@ def searches(session: Session, number: str | None, first: datetime | None, last:
         "there are more: choose fewer days" * found.more,
     ]
     text = table(["TIME", "WHO", "OF", "TYPED", "EMERGENCY", "FOUND"], rows, "no searches")
-    return Answer(msgspec.to_builtins(found), text, "; ".join(filter(None, notes)))
+    return Answer(msgspec.to_builtins(found), text, "; ".join(filter(None, notes))).listing(
+        rows, f"Found {counted(len(rows), 'search', 'searches')}."
+    )
 
 
 # --- Numbers ----------------------------------------------------------------------------------------------------------
@@ -393,12 +397,14 @@ def move(session: Session, wish: NumbersToMove) -> Answer:
             f"the exclusions of {', '.join(others)} apply to this patient too; if that is another person, "
             f"run caretrace patient other-files {done.patient} --separate DID --reason TEXT"
         )
+    verb, count = ("Would move", len(done.left)) if wish.dry_run else ("Moved", len(done.moved))
+    sentence = f"{verb} {counted(len(done.numbers), 'number')} and {counted(count, 'record')}."
     return Answer(
         msgspec.to_builtins(done) | {"dry_run": wish.dry_run},
         f"{text}\n\n{table(['RECORD', 'NOW'], rows, 'no records to move')}".lstrip(),
         "\n".join(notes),
         Exit.ERROR if done.refused else Exit.OK,
-    )
+    ).headed(sentence, Mark.WARNING if notes else None if wish.dry_run else Mark.GOOD)
 
 
 def _possible_files(session: Session, patient: str) -> list[str]:

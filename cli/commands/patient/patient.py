@@ -51,9 +51,9 @@ from cli.commands.patient.recover import shared_hospital_note
 from cli.layout import facts, table
 from cli.lookup import with_names, with_what_stays
 from cli.options import FILE, any_case, concerned, reading, restricting, signing, writing
-from cli.summary import Summary
+from cli.summary import Summary, counted
 from cli.times import END
-from cli.writing import answer, confirm_second, write, write_call
+from cli.writing import answer, awaiting_second, confirm_second, write, write_call
 
 # --- Patients ---------------------------------------------------------------------------------------------------------
 
@@ -313,7 +313,9 @@ def delegates(session: Session, who: str) -> Answer:
     wallet = with_names(session, (each.delegate for each in found))
     rows = [[wallet.shown(each.delegate), each.scopes, each.until, each.attested_by] for each in found]
     text = table(["WHO", "MAY", "UNTIL", "GUARDIAN, ATTESTED BY"], rows, "nobody acts for them")
-    return Answer({"patient": did, "delegates": msgspec.to_builtins(found)}, text)
+    return Answer({"patient": did, "delegates": msgspec.to_builtins(found)}, text).listing(
+        rows, f"{counted(len(rows), 'person', 'people')} may act for {wallet.shown(did)}."
+    )
 
 
 @patient.command("represented-by", example="caretrace patient represented-by dora --node east")
@@ -329,7 +331,7 @@ def represented_by(session: Session, who: str) -> Answer:
         for each in page.patients
     ]
     text = table(["PATIENT", "HOSPITAL", "MAY", "UNTIL", "REQUESTS"], rows, "they act for nobody")
-    return Answer({"delegate": did} | fields, text)
+    return Answer({"delegate": did} | fields, text).listing(rows, f"{who} acts for {counted(len(rows), 'patient')}.")
 
 
 # --- Guardians --------------------------------------------------------------------------------------------------------
@@ -404,8 +406,8 @@ def appoint_guardian(
     body = make_body(session, second, signers, "identity.appoint_guardian", arguments, LIFETIME_S_MAX)
     unclaimed.attest(session, body, file)
     fields = {"status": "unsigned", "file": str(file), "guardian": encode_did(delegate), "member": second}
-    after = f"{file} waits for {second}, for a day: caretrace patient confirm-guardian {shlex.quote(file.name)}"
-    return Answer(fields, after)
+    confirm = f"caretrace patient confirm-guardian {shlex.quote(file.name)}"
+    return awaiting_second(fields, f"{file} waits for {second}, for a day", confirm)
 
 
 @patient.command("confirm-guardian", example="caretrace patient confirm-guardian guardian.json --yes --node south")
@@ -538,7 +540,9 @@ def links(session: Session, patient: str, who: str | None) -> Answer:
     rows = [
         [each.link, each.time, session.wallet.shown(other) if other else "sealed to others"] for each, other in found
     ]
-    return Answer({"patient": did, "links": fields}, table(["LINK", "SINCE", "ALSO"], rows, "no links"))
+    return Answer({"patient": did, "links": fields}, table(["LINK", "SINCE", "ALSO"], rows, "no links")).listing(
+        rows, f"{patient} has {counted(len(rows), 'linked file')}."
+    )
 
 
 @patient.command("unlink", example="caretrace patient unlink --as pia --with pia@south --node north")

@@ -32,6 +32,7 @@ from cli.commands.key import give_key
 from cli.layout import facts, table
 from cli.lookup import with_names
 from cli.options import concerned, reading, restricting, signing, writing
+from cli.summary import Mark, listed
 from cli.writing import AnswerFields, write
 
 _new_key = click.option(
@@ -87,7 +88,11 @@ def show_recovery(session: Session, patient: str) -> Answer:
     ]
     columns = ["NEW KEY", "STARTED BY", "CONFIRMED BY", "READY AT", "EXPIRES"]
     text = f"{facts(people.items())}\n\n{table(columns, rows, 'nobody is replacing the key')}"
-    return Answer(fields, text, shared_hospital_note(found))
+    sentence = f"{'A' if rows else 'No'} recovery of {wallet.shown(did)}'s key is pending."
+    helpers = f"who may recover it: {listed([*map(wallet.shown, parties)]) or 'nobody is named'}"
+    return Answer(fields, text, shared_hospital_note(found)).said(
+        sentence, helpers, body=table(columns, rows, ""), mark=Mark.WARNING if rows else None
+    )
 
 
 def shared_hospital_note(recovery: Recovery | None) -> str:

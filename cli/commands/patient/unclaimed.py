@@ -33,8 +33,8 @@ from cli.command import Answer, Verb
 from cli.commands.key import give_key
 from cli.layout import facts, printable, table
 from cli.options import FILE, any_case, reading, signing, user_name
-from cli.summary import Summary
-from cli.writing import answer, confirm_second, write
+from cli.summary import Summary, counted
+from cli.writing import answer, awaiting_second, confirm_second, write
 
 _ONLY_GUARD = "Your check of the person's identity is the only guard against an impostor"
 _STILL_OBJECTED = (
@@ -90,7 +90,9 @@ def objections(session: Session) -> Answer:
     """List the numbers of the patients who want no file without a key."""
     found, fields = ask(session, OBJECTIONS, NoQuestion())
     rows = [[each.number, each.time, each.by] for each in found.objections]
-    return Answer(fields, table(["NUMBER", "NOTED", "BY"], rows, "nobody has objected"))
+    return Answer(fields, table(["NUMBER", "NOTED", "BY"], rows, "nobody has objected")).listing(
+        rows, f"This hospital has noted {counted(len(rows), 'objection')}."
+    )
 
 
 # --- Checks of identity -----------------------------------------------------------------------------------------------
@@ -144,7 +146,9 @@ def checks(session: Session, patient: str) -> Answer:
     """List who at this hospital has checked the people who got a file that had no key."""
     found, fields = ask(session, PATIENT_FILE, OfPatient(find_file(session, patient).patient))
     rows = [[each.time, each.by, each.evidence, each.key] for each in found.checks]
-    return Answer(fields, table(["TIME", "CHECKED BY", "SEEN", "KEY OR GUARDIAN"], rows, "nobody was checked here"))
+    return Answer(
+        fields, table(["TIME", "CHECKED BY", "SEEN", "KEY OR GUARDIAN"], rows, "nobody was checked here")
+    ).listing(rows, f"This hospital has made {counted(len(rows), 'identity check')} for this file.")
 
 
 # --- Claims -----------------------------------------------------------------------------------------------------------
@@ -200,8 +204,9 @@ def claim(
     signers = [key.signing_key, *attesting_keys(session, second)]
     check()
     attest(session, make_body(session, second, signers, "identity.finish_recovery", call, LIFETIME_S_MAX), draft)
-    text = f"{draft} waits for {second}, for a day: caretrace patient confirm-claim {shlex.quote(draft.name)}"
-    return Answer({"status": "unsigned", "file": str(draft), "patient": file.patient, "member": second}, text)
+    fields = {"status": "unsigned", "file": str(draft), "patient": file.patient, "member": second}
+    confirm = f"caretrace patient confirm-claim {shlex.quote(draft.name)}"
+    return awaiting_second(fields, f"{draft} waits for {second}, for a day", confirm)
 
 
 @click.command(

@@ -197,4 +197,6 @@ def names(session: Session) -> Answer:
     """List the names and strengths that product import has stored."""
     catalog, fields = ask(session, CATALOG, NoQuestion())
     rows = [[each.gtin, each.name, each.strength] for each in catalog.products]
-    return Answer(fields, table(("GTIN", "NAME", "STRENGTH"), rows, "no products have a name"))
+    return Answer(fields, table(("GTIN", "NAME", "STRENGTH"), rows, "no products have a name")).listing(
+        rows, f"This node knows the names of {counted(len(rows), 'product')}."
+    )

@@ -6,7 +6,7 @@ that name the goods.
 
 import time
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -50,7 +50,7 @@ from cli.options import FILE, any_case, reading, writing
 from cli.progress import Progress
 from cli.summary import Mark, Summary, counted, when
 from cli.times import END, EXPIRY
-from cli.writing import answer
+from cli.writing import answer, reworded
 
 # --- Looking at goods -------------------------------------------------------------------------------------------------
 
@@ -162,7 +162,9 @@ def shipments(session: Session) -> Answer:
         for each in found.shipments
     ]
     columns = ["SHIPMENT", "STATUS", "FROM", "TO", "TIME", "UNTIL", "DOCUMENTS", "PRICE", "RECALLED"]
-    return Answer(fields, table(columns, rows, "no shipments"))
+    return Answer(fields, table(columns, rows, "no shipments", minor=("PRICE", "TIME", "DOCUMENTS"))).listing(
+        rows, f"Found {counted(len(rows), 'shipment')}."
+    )
 
 
 @product.command("lot", example="caretrace product lot --gtin 00614141123452 --lot A-17 --node maker")
@@ -236,7 +238,7 @@ def show_case(session: Session, quarantine_id: str) -> Answer:
     """Show why packs are in quarantine, by when their manufacturer has to decide, and what it decided."""
     question = operations.OneQuarantine(find_id(session, IdKind.QUARANTINE, quarantine_id))
     found, fields = ask(session, operations.QUARANTINE, question)
-    sentence = f"The quarantine of {counted(found.units, 'unit')} of lot {found.lot}: {found.status}."
+    sentence = f"The quarantine of {counted(found.units, 'unit')} of lot {found.lot} is {found.status}."
     about = {
         "reason": found.reason,
         "gtin": found.gtin,
@@ -264,10 +266,10 @@ def show_cases(session: Session, overdue: bool) -> Answer:
         for each in found.quarantines
     ]
     columns = ["QUARANTINE", "STATUS", "DUE", "REASON", "GTIN", "LOT", "UNITS", "MAKER", "SERIALS"]
-    text, lowest = table(columns, rows, "no packs wait for a decision"), found.from_
-    if lowest > 1:
-        text += f"\n\nthis node does not know quarantines from before block {lowest}: ask the node of another member"
-    return Answer(fields, text)
+    text, lowest = table(columns, rows, "no packs wait for a decision", minor=("MAKER", "GTIN", "SERIALS")), found.from_
+    gap = f"\n\nthis node does not know quarantines from before block {lowest}: ask the node of another member"
+    sentence = f"{counted(len(rows), 'quarantine waits', 'quarantines wait')} for a decision."
+    return Answer(fields, text).listing(rows, sentence).followed_by(gap * (lowest > 1))
 
 
 def _first_serials(case: answers.QuarantinedPacks) -> str:
@@ -282,7 +284,9 @@ def rights(session: Session) -> Answer:
     found, fields = ask(session, operations.RIGHTS, NoQuestion())
     rows = [[each.prefix, each.member] for each in found.prefixes]
     overseers = ", ".join(found.regulators) or "nobody"
-    return Answer(fields, f"{table(['PREFIX', 'MEMBER'], rows, 'no prefixes')}\n\nregulators: {overseers}")
+    return Answer(fields, f"{table(['PREFIX', 'MEMBER'], rows, 'no prefixes')}\n\nregulators: {overseers}").headed(
+        f"The members have assigned {counted(len(rows), 'company prefix', 'company prefixes')}."
+    )
 
 
 # --- Verdicts ---------------------------------------------------------------------------------------------------------
@@ -866,7 +870,10 @@ def _implants_answer(session: Session, fields: Json) -> Answer:
         for each in found.implants
     ]
     text = table(["PATIENT", "GTIN", "LOT", "SERIAL", "HOSPITAL", "IMPLANTED", "RECALLED"], rows, "no implants")
-    return Answer(fields, text, _NO_NOTES if found.complete is False else "")
+    recalled = sum(bool(each.recalled or each.possibly) for each in found.implants)
+    sentence = f"Found {counted(len(rows), 'implant')}. Recalled or possibly recalled: {recalled or 'none'}."
+    shown = Answer(fields, text, _NO_NOTES if found.complete is False else "")
+    return shown.listing(rows, sentence, Mark.BAD if recalled else None)
 
 
 _NO_NOTES = (
@@ -901,7 +908,48 @@ def _act(session: Session, name: str, wish: Mapping[str, Any], holding: str = "h
         "others": [call.transaction for call in others],
         **told,
     }
-    return answer(session, last.transaction, started, lambda _: {name: value for name, value in made.items() if value})
+    done = answer(session, last.transaction, started, lambda _: {name: value for name, value in made.items() if value})
+    return reworded(done, lambda: _act_sentence(session, name, given)) if name in _ACT_SENTENCES else done
+
+
+_ACT_SENTENCES = {
+    "commission": "Registered {goods}.",
+    "decommission": "Took {goods} out of use: {ending}.",
+    "dispense": "Dispensed {goods} to {patient}.",
+    "implant": "{patient} now has {goods} as an implant.",
+    "issue": "Issued {goods} to {ward}.",
+    "lost": "The shipment is reported lost, and its packs are in quarantine.",
+    "pack": "Packed the goods into container {sscc}.",
+    "quarantine": "Put {goods} into quarantine: {reason}.",
+    "recall": "Recalled {goods}, class {level}.",
+    "resolve": "The quarantine has its finding: {finding}.",
+    "ship": "Shipped the goods to {to}.",
+    "undo": "Put {goods} back into stock.",
+}
+"""The ledger's calls hide packs and partners, so these sentences come from the request."""
+
+
+def _act_sentence(session: Session, name: str, wish: Json) -> str:
+    return _ACT_SENTENCES[name].format_map(session.wallet.named(wish) | {"goods": _goods(name, **wish)})
+
+
+def _goods(
+    act: str,
+    gtin: str = "",
+    lot: str = "",
+    serial: str = "",
+    serials: Sequence[str] = (),
+    quantity: int = 1,
+    **_: object,
+) -> str:
+    kind, numbers = f"{gtin} (lot {lot})" if lot else gtin, [serial] if serial else serials
+    if len(numbers) == 1:
+        return f"pack {numbers[0]} of {kind}"
+    return (
+        f"all packs of {kind}"
+        if act == "recall" and not numbers
+        else f"{counted(len(numbers) or quantity, 'pack')} of {kind}"
+    )
 
 
 # --- Statements -------------------------------------------------------------------------------------------------------
@@ -987,7 +1035,9 @@ def statement(session: Session, pack: One, addresses: tuple[str, ...], **product
     }
     missing = [option for name, option in _NOT_ON_LEDGER.items() if product[name] is None]
     note = f"the law also requires details that the ledger does not have: {', '.join(missing)}" if missing else ""
-    return Answer(fields, _statement_text(information, changed), note)
+    return Answer(fields, _statement_text(information, changed), note).headed(
+        f"Pack {shown.serial} of {shown.gtin} has changed hands {counted(len(changed), 'time')}."
+    )
 
 
 def _statement_text(information: Json, transfers: list[answers.PackStep]) -> str:
@@ -1038,7 +1088,7 @@ def capture(session: Session, file: Path) -> Answer:
     refused = [
         [str(place), event.code, event.detail] for place, event in enumerate(job.events) if event.status == "refused"
     ]
-    text = ", ".join(f"{count} {status}" for status, count in counts.items())
+    head, text = ", ".join(f"{count} {status}" for status, count in counts.items()), ""
     if not job.events:
         text += "\n\nThe file has no events. The node does not keep master data."
     if refused:
@@ -1047,7 +1097,8 @@ def capture(session: Session, file: Path) -> Answer:
     if notes:
         text += "\n\n" + table(["EVENTS", "NOTE"], [[str(count), note] for note, count in notes.items()], "")
     exit_code = Exit.REFUSED if refused else Exit.OK
-    return Answer({"capture": started} | counts | {"events": events}, text, exit_code=exit_code)
+    done = Answer({"capture": started} | counts | {"events": events}, head, exit_code=exit_code)
+    return done.said(f"Read {counted(len(events), 'event')}: {head}.").followed_by(text)
 
 
 def _finished(session: Session, capture_id: str) -> CaptureJob:
@@ -1087,6 +1138,7 @@ def events(session: Session, conditions: tuple[str, ...]) -> Answer:
     body = part_of(results, "resultsBody", Json)
     found = part_of(body, "eventList", list[Json])
     rows = [[event.get(name) for name in ("eventTime", "type", "action", "bizStep", "eventID")] for event in found]
-    text = table(["TIME", "TYPE", "ACTION", "STEP", "EVENT"], rows, "no events")
+    text = table(["TIME", "TYPE", "ACTION", "STEP", "EVENT"], rows, "no events", minor=("EVENT",))
     token = body.get("caretrace:nextPageToken")
-    return Answer(fields, f"{text}\n\nmore events: --where nextPageToken={token}" if token else text)
+    shown = Answer(fields, text).listing(rows, f"Found {counted(len(rows), 'event')}.")
+    return shown.followed_by(f"\n\nmore events: --where nextPageToken={token}" if token else "")

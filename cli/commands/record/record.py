@@ -83,7 +83,7 @@ from caretrace.protocol.signatures import sign
 from cli.command import Answer, Noun
 from cli.commands.record.options import adding_again, again_query
 from cli.consent_text import category_words
-from cli.layout import facts, in_local_time, is_brief, printable, short, table
+from cli.layout import facts, for_a_file, in_local_time, is_brief, printable, short, table
 from cli.lookup import actor, whom_to_ask
 from cli.options import FILE, INPUT, concerned, deciding, reading, signing, writing
 from cli.progress import Progress
@@ -615,7 +615,9 @@ def corrections(session: Session, who: str | None, is_open: bool) -> Answer:
     question = CorrectionsQuestion(patient=find_did(session, who) if who else None, open=is_open)
     page, fields = ask(session, CORRECTIONS, question)
     rows = [_correction_row(session, each) for each in page.corrections]
-    return Answer(fields, table(_CORRECTION_COLUMNS, rows, "no requests"))
+    return Answer(fields, table(_CORRECTION_COLUMNS, rows, "no requests", minor=("CUSTODIAN", "CATEGORY"))).listing(
+        rows, f"Found {counted(len(rows), 'request')} for a correction."
+    )
 
 
 def _correction_row(session: Session, each: Correction) -> list[object]:
@@ -764,7 +766,12 @@ def review(
         correct and any(each.sure and not each.corrected for each in mixups)
     )
     notes = _review_notes(found, unreadable, correct, is_mixed_up=any(each.sure for each in mixups))
-    return Answer(fields, _review_text(found, mixups), notes, Exit.ERROR if failed else Exit.OK)
+    text, count = _review_text(found, mixups), len(found) + len(mixups)
+    return Answer(fields, text, notes, Exit.ERROR if failed else Exit.OK).said(
+        f"Checked how {counted(checked, 'record is', 'records are')} filed. Findings: {count or 'none'}.",
+        body=text if count else "",
+        mark=Mark.WARNING if notes else Mark.GOOD,
+    )
 
 
 def _mixups(
@@ -890,7 +897,8 @@ def _require_custodian(session: Session, versions: list[str]) -> None:
 
 def _confirm_erasure(record: str, known: Record, versions: int) -> None:
     told = {"record": record, "category": known.category, "year": known.year, "custodian": known.custodian}
-    click.echo(f"{facts((told | {'versions to erase': versions}).items())}\n", err=True)
+    with for_a_file():  # With the whole id, because the user has typed only its beginning.
+        click.echo(f"{facts((told | {'versions to erase': versions}).items())}\n", err=True)
     if not click.confirm("Erase it permanently? Nobody can undo this", err=True):
         raise CareTraceError("record.not_confirmed", "not confirmed; nothing was erased")
 
@@ -937,7 +945,9 @@ def erasures(session: Session) -> Answer:
         own = next(holder for holder in each.holders if member in (holder.member, holder.present_member))
         rows.append([each.record, each.requested or "copy taken back", own.basis, own.until])
     text = table(["RECORD", "ASKED FOR", "KEPT BECAUSE OF", "UNTIL"], rows, "nothing is to be erased")
-    return Answer({"member": member, "erasures": [fields for _, fields in found]}, text)
+    return Answer({"member": member, "erasures": [fields for _, fields in found]}, text).listing(
+        rows, f"{member} still has to erase {counted(len(rows), 'record')}."
+    )
 
 
 @record.command(
@@ -1113,7 +1123,7 @@ def answer_erasure(wallet: Wallet, shown: Json) -> Answer:
         + whom_to_ask(msgspec.to_builtins(readers)),
     )
     said = Answer(shown, facts(about.items())).said(
-        f"The erasure of {short(erasure.record)}: {status}.",
+        f"The erasure of {short(erasure.record)} is {status}.",
         body=body,
         mark=Mark.GOOD if status == "complete" else Mark.WARNING,
     )

@@ -27,7 +27,7 @@ from caretrace.protocol.record import REGISTERED_MAX, TAGS_MAX
 from cli.command import Answer, Verb
 from cli.commands.patient.names import FilePatient, compare_patient
 from cli.commands.record.options import adding_again, again_query
-from cli.layout import printable, table
+from cli.layout import is_brief, printable, table
 from cli.options import writing
 from cli.progress import Progress
 from cli.summary import Mark, Summary, counted
@@ -203,11 +203,11 @@ def import_bundle(
     fields = {"patient": patient, "records": records, "labels_left_out": left_out, "dry_run": dry_run}
     fields["withdrawn"] = [_filed_fields(resource) for resource in bundle.withdrawn]
     fields["unconfirmed_person"] = bundle.person if compared.is_unconfirmed else None
-    notes += _notes(bundle, left_out)
+    notes += _notes(bundle, left_out, is_planned=dry_run and is_brief())
     if dry_run:
-        return Answer(
-            fields, show_plan([(resource.title, resource.filed) for resource in bundle.resources]), "\n".join(notes)
-        )
+        plan = show_plan([(resource.title, resource.filed) for resource in bundle.resources])
+        sentence = f"Nothing is stored. An import would file {counted(len(records), 'entry', 'entries')} like this."
+        return Answer(fields, plan, "\n".join(notes)).listing(records, sentence)
     shown = [[row.made.record, row.resource.filed.categories, " ".join(row.now).strip()] for row in rows]
     questions = [row for row in rows if row.made.answer == "ask"]
     notes += [f"{row.name}: {NOT_COMPARED}" for row in rows if NOT_COMPARED in row.made.guesses]
@@ -223,7 +223,7 @@ def _summary(patient: str, rows: Sequence[_Row]) -> Summary:
     counts, totals = Counter(zip((row.resource.category for row in rows), results, strict=True)), Counter(results)
     kinds, columns = sorted({kind for kind, _ in counts}), sorted(totals, key=lambda each: (each != "added", each))
     lines = [[kind, *(counts[kind, each] or None for each in columns)] for kind in kinds]
-    sentence = f"Added {totals['added']:,} of {counted(len(rows), 'entry', 'entries')} as new records of {patient}."
+    sentence = f"Added {totals['added']:,} of {counted(len(rows), 'entry', 'entries')} to {patient}'s file."
     mark = Mark.WARNING if not rows or any(row.made.answer in ("ask", "erased") for row in rows) else Mark.GOOD
     return Summary(sentence, body=table(["CATEGORY", *map(str.upper, columns)], lines, ""), mark=mark)
 
@@ -361,7 +361,7 @@ def _filed_fields(resource: "Resource") -> Json:
     return about | show_filed(resource.filed)
 
 
-def _notes(bundle: "PatientBundle", left_out: Sequence[str]) -> list[str]:
+def _notes(bundle: "PatientBundle", left_out: Sequence[str], *, is_planned: bool) -> list[str]:
     notes = []
     if left_out:
         notes.append(f"security labels that are no sensitivities were left out: {', '.join(left_out)}")
@@ -376,7 +376,7 @@ def _notes(bundle: "PatientBundle", left_out: Sequence[str]) -> list[str]:
                 f"{name}: the file does not name the medicine; export its Medication too, unless it came before"
             )
         notes += [f"{resource.title}: {printable(each)}" for each in resource.filed.guesses if is_about_unread(each)]
-    if guessed := sum(bool(resource.filed.guesses) for resource in bundle.resources):
+    if not is_planned and (guessed := sum(bool(resource.filed.guesses) for resource in bundle.resources)):
         notes.append(f"{guessed} of {len(bundle.resources)} records were filed by a guess; --dry-run shows it")
     if any(resource.type == "Consent" for resource in bundle.resources):
         notes.append("a Consent in the Bundle is kept as a record, and rules nothing; see: caretrace consent import")

@@ -14,7 +14,7 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from caretrace.answers.study import Participation, Study, StudyResult
+from caretrace.answers.study import Participation, Study, StudyPlan, StudyResult
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import Json, as_answer, from_hex, part_of
 from caretrace.client.lookup import ask, entries_of, find_did, find_id, person_of
@@ -79,7 +79,7 @@ from cli.sealed_research import (
 )
 from cli.summary import Mark, Summary, counted, when
 from cli.times import END, MOMENT
-from cli.writing import write
+from cli.writing import reworded, write
 
 
 def _digest_of(path: Path) -> bytes:
@@ -272,13 +272,15 @@ def approve(session: Session, study_id: str, protocol: Path, with_names: bool, w
     plan = part_of({"plan": [shown[name] for name in Plan.__struct_fields__]}, "plan", Plan)
     if plan.names and not with_names:
         raise usage_error("this study asks for records with names", "if the board has approved that, add --with-names")
-    return write(
+    done = write(
         session,
         session.only_key(who),
         "study.approve",
         ApproveStudy(IdKind.STUDY.parse(found), newest.version, approval_digest(digest, plan)),
         lambda committed: {"study": found, "version": committed.event(StudyApproved).version, "plan": shown},
     )
+    gets = f" It gets {_plan_words(newest.plan)}." if newest.plan else ""
+    return reworded(done, lambda: f"Version {newest.version} of the study is approved.{gets}")
 
 
 @study.command("stop", example="caretrace study stop s-mfrgg --as board --node east")
@@ -386,7 +388,10 @@ def list_studies(session: Session, limit: int) -> Answer:
         for each, _ in found
     ]
     columns = ["STUDY", "STATUS", "MEMBER", "VERSION", "PERMISSION", "CATEGORIES", "END", "TITLE"]
-    return Answer({"studies": [fields for _, fields in found]}, table(columns, rows, "no studies"))
+    return Answer(
+        {"studies": [fields for _, fields in found]},
+        table(columns, rows, "no studies", minor=("VERSION", "CATEGORIES", "PERMISSION")),
+    ).listing(rows, f"Found {counted(len(rows), 'study', 'studies')}.")
 
 
 @study.command("show", example="caretrace study show s-mfrgg --node north")
@@ -396,12 +401,33 @@ def show(session: Session, study_id: str) -> Answer:
     """Show the newest version of a study."""
     found, fields = ask(session, STUDY, OneStudy(find_id(session, IdKind.STUDY, study_id)))
     shown = Answer(fields, facts(fields.items()), _ESTIMATED if found.participants_estimated else "")
-    said = ("study", "status", "title", "version", "start", "end", "height", "time")
-    rest = session.wallet.named({name: value for name, value in fields.items() if name not in said and value != []})
-    return shown.summarised(lambda: _summary(found, facts(rest.items())))
+    return shown.summarised(lambda: _summary(session, found))
 
 
-def _summary(found: Study, body: str) -> Summary:
+def _plan_words(plan: StudyPlan) -> str:
+    criteria = "; and ".join(" or ".join(terms) for terms in plan.include)
+    words = f"records {'WITH' if plan.names else 'without'} names, dates: {plan.dates}"
+    return f"{words}, of patients with {criteria}" if criteria else words
+
+
+def _summary(session: Session, found: Study) -> Summary:
+    shown, count = session.wallet.shown, found.participants
+    about = {
+        "about": found.summary,
+        "led by": f"{shown(found.researcher)} at {found.hospital or found.member}",
+        "contact": found.contact,
+        "purpose": found.terms or [found.permission, *found.modifiers],
+        "diseases": found.diseases,
+        "categories": found.categories,
+        "gets": _plan_words(found.plan) if found.plan else None,
+        "approved": found.approved and f"{when(found.approved)}, by {shown(found.board or '')}",
+        "stopped": found.stopped and when(found.stopped),
+        "participants": f"fewer than {found.participants_below}" if found.participants_below else count,
+        "enrolling": bool(found.enrolling),
+        "exported": found.exported,
+        "protocol": found.protocol,
+    }
+    body = facts((name, value or None) for name, value in about.items())
     name = f'The study "{found.title}"' if found.title else "The study"
     details = [short(found.study), f"version {found.version}", f"{when(found.start)} to {when(found.end)}"]
     return Summary(f"{name} is {found.status}.", details, body, Mark.GOOD if found.status == "open" else None)
@@ -467,7 +493,9 @@ def boards(session: Session) -> Answer:
     """List the ethics boards."""
     found, fields = ask(session, ETHICS_BOARDS, NoQuestion())
     rows = [[session.wallet.shown(did)] for did in found.ethics_boards]
-    return Answer(fields, table(["ETHICS BOARD"], rows, "there are none"))
+    return Answer(fields, table(["ETHICS BOARD"], rows, "there are none")).listing(
+        rows, f"The network has {counted(len(rows), 'ethics board')}."
+    )
 
 
 # --- Participants and results -----------------------------------------------------------------------------------------

@@ -116,7 +116,9 @@ def refused(session: Session, retry: bool, discard: bool) -> Answer:
         [each.record, each.patient, each.accepted, each.why] for each in as_answer(fields, RefusedRegistrations).records
     ]
     empty = "they are submitted again; those that are refused again return here" if retry else "no refused records"
-    return Answer(fields, table(["RECORD", "PATIENT", "ACCEPTED", "WHY"], rows, empty))
+    return Answer(fields, table(["RECORD", "PATIENT", "ACCEPTED", "WHY"], rows, empty)).listing(
+        rows, f"The ledger has refused {counted(len(rows), 'record')} that this node had accepted.", Mark.WARNING
+    )
 
 
 # --- Going back to release 0.5.0 --------------------------------------------------------------------------------------
