@@ -52,7 +52,6 @@ from node.member.threads import in_thread
 from node.member.together import Gathering, all_at_once, both
 from node.metrics import Metrics
 from node.records.access import NOT_LOGGED, CustodianUnreachableError, OpenedRead
-from node.records.expected_permits import can_share_block
 from node.records.record_search import Match, SearchRequest, Selection
 from node.source.gaps import Completeness
 from node.source.lacks import FRESH_KINDS, Question
@@ -200,7 +199,7 @@ class Reads:
         With ``traces_refusals``, the ledger is also asked for records that it will refuse, so that the patient sees
         the attempt. Before protocol version 3, that stops before the refusals would block permitted reads.
 
-        A request ``is_announced`` if its keys are fetched at once: the custodian may then serve it in the same block.
+        A request ``is_announced`` if its keys are fetched at once: the custodian then serves it as early as it can.
 
         Raises:
             ScopeError: the token is for other purposes.
@@ -228,7 +227,7 @@ class Reads:
         for wanted, (case, code) in foreseen.items():
             together[bool(code), _BatchKey(new[wanted].patient, new[wanted].custodian, case)].append(wanted)
         # Refusals have calls of their own, and come last, so that they cannot fail what is permitted.
-        send = partial(self._send, who, is_announced=is_announced and can_share_block(self._ledger.state, len(new)))
+        send = partial(self._send, who, is_announced=is_announced)
         sendings = [partial(send, common, some) for (is_shut, common), some in together.items() if not is_shut]
         for each in await all_at_once(sendings):
             await self._take(who, each, permits, refused)
@@ -307,11 +306,13 @@ class Reads:
         login = self._journal.noted(who.login) or await in_thread(self._journal.note, who.login, self._now_s)
         purpose = wanted[0].purpose if common.case is None else EMERGENCY_PURPOSE
         call = RequestReads(tuple(each.record for each in wanted), purpose, common.case, login)
-        announce = partial(self._services.reader.announce, common.custodian) if is_announced else None
-        sent = await self._calls.send(call, [who.keys.signing], announce)
+        announce, is_group = partial(self._services.reader.announce, common.custodian), len(wanted) > 1
+        sent = await self._calls.send(call, [who.keys.signing], announce if is_announced and not is_group else None)
         for place, each in enumerate(wanted):
             for key in (each, _of_session(who, each)):
                 self._assign(key, _PendingRequest(sent, place, who.login.expires_s))
+        if is_announced and is_group:
+            await announce(sent.envelope, is_group=True)
         return _SentBatch(sent, common, wanted)
 
     def _assign(self, wanted: _PermitKey, asked: _PendingRequest) -> None:

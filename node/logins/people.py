@@ -204,6 +204,7 @@ class SentCall(NamedTuple):
 
     tx_id: bytes
     until_s: int
+    envelope: bytes
 
 
 class Calls:
@@ -226,7 +227,7 @@ class Calls:
         signed = await self.owed.submit(call, seed)
         if not isinstance(signed, Transaction):
             raise _refused(signed)
-        return await self.wait(SentCall(signed.id, signed.body.not_after_s), hint=_OWED)
+        return await self.wait(SentCall(signed.id, signed.body.not_after_s, signed.envelope), hint=_OWED)
 
     async def send(
         self, call: Value, seeds: Sequence[bytes], announce: Callable[[bytes], Awaitable[None]] | None = None
@@ -249,7 +250,7 @@ class Calls:
             await announce(envelope)
         (answer,) = await self._services.submit([envelope])
         if isinstance(answer, bytes) or answer.code == "tx.replayed":
-            return SentCall(transaction_id(body), until_s)
+            return SentCall(transaction_id(body), until_s, envelope)
         raise _refused(answer)
 
     async def wait(self, sent: SentCall, hint: str = "") -> Outcome:

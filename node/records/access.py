@@ -8,7 +8,8 @@ releases that end the wait.
 """
 
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
@@ -65,10 +66,10 @@ from node.member.custodian import (
 )
 from node.member.peer_service import RAW, PeerService
 from node.member.threads import in_thread
-from node.member.together import Batcher, Gathering, all_at_once
+from node.member.together import Batcher, Gathering, all_at_once, both
 from node.records.clearance import DENIED, Clearance, RecordClearance
 from node.records.content_kinds import ContentKind, kind_of_blob
-from node.records.expected_permits import expect_permits
+from node.records.expected_permits import ExpectedPermits, expect_permits
 from node.records.held_records import Knowledge, find_label_key
 from node.records.labels import has_hidden_labels, read_labels
 from node.vault.data_keys import DataKey, DataKeys
@@ -184,7 +185,7 @@ GROUP_SERVICE: PeerService[tuple[KeysRequest, ...], tuple[ReleasedKeys | PeerRef
 
 
 class AnnouncedRead(Value, frozen=True):
-    """A signed request to read records, which the reader's node has not submitted yet. That node has ``height``."""
+    """A signed request to read records. The reader's node has ``height``."""
 
     envelope: Annotated[bytes, msgspec.Meta(max_length=1024 + READS_MAX * 34)]
     height: Uint
@@ -194,6 +195,10 @@ ANNOUNCE_SERVICE: PeerService[AnnouncedRead, bytes] = PeerService(
     "custody.announce", Form(AnnouncedRead, 1100 + READS_MAX * 34), RAW, 0.5
 )
 """The answer is empty, whatever the custodian has done."""
+ANNOUNCE_GROUP_SERVICE: PeerService[AnnouncedRead, bytes] = PeerService(
+    "custody.announce_group", ANNOUNCE_SERVICE.request_form, RAW, 2.0
+)
+"""The same for several records. Its answer waits for a block, and release 0.6.0 takes only shorter requests."""
 
 
 # --- The custodian's side ---------------------------------------------------------------------------------------------
@@ -210,6 +215,9 @@ SLOW_STORE_S, SLOW_STORE_RECORDS = 0.05, 5
 """A store is slow if it opens fewer records in this time."""
 OPENED_EARLY_S = 2.0
 """Records that were opened for an announcement are not opened again if their keys are requested within this time."""
+OPENED_EARLY_MAX = 32
+REQUEST_WAIT_S = 1.0
+"""An announced group waits this long for the block of its request."""
 NOT_LOGGED = "access.not_logged"
 VIEW_ONLY = "study.view_only"
 
@@ -234,6 +242,8 @@ class FoundRecord(NamedTuple):
 
 
 _Finder = Callable[[bytes], FoundRecord]
+_Seals = Mapping[Release, bytes]
+"""Data keys that are sealed to their reader, and have not left yet."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,9 +265,18 @@ class _OpenedRecord:
     """A record that is ready to be served: its place, key and kind, and its ciphertext if that is short."""
 
     place: FoundRecord
+    held: _HeldRecord
     data_key: DataKey
     kind: ContentKind
     data: bytes | None
+
+
+class _OpenedEarly(NamedTuple):
+    """The records of an announcement by permit, until when they may be used, and the store's writes before them."""
+
+    records: dict[bytes, _OpenedRecord]
+    until_s: float
+    writes: int
 
 
 class Gatekeeper:
@@ -295,9 +314,8 @@ class Gatekeeper:
         self._unreleased: dict[bytes, int] = {}
         # By permit: the call that was submitted with its request.
         self._early_servings: dict[bytes, bytes] = {}
-        # By the first permit of an announcement, and the store's count of writes before it: until when its opened
-        # records may be used. Any later write may be a freeze or an objection.
-        self._opened_early: dict[tuple[bytes, int], tuple[float, dict[bytes, _OpenedRecord]]] = {}
+        # Attack: a member announces requests that it never submits, to fill this node's memory.
+        self._opened_early = deque[_OpenedEarly](maxlen=OPENED_EARLY_MAX)
         self._gathering = Gathering()
         # Threads that open many records from a fast disk would pass the interpreter back and forth for each row.
         self._opening = trio.Lock()
@@ -329,40 +347,64 @@ class Gatekeeper:
         await self.serve_with_request(peer, request)
         return b""
 
-    async def serve_with_request(self, peer: str, announced: AnnouncedRead) -> None:
-        """Submit a reader's request together with its serving, so that they share a block.
+    @ANNOUNCE_GROUP_SERVICE.handler
+    async def on_group_announcement(self, peer: str, request: AnnouncedRead) -> bytes:
+        """Answer a peer that announces a read of several records."""
+        await self.serve_with_request(peer, request)
+        return b""
 
-        Serve only what this member would release. The reader's node submits the request anyway, and learns of a
-        refusal when it asks for the keys. ``keys`` decides again, after the commit.
+    async def serve_with_request(self, peer: str, announced: AnnouncedRead) -> None:
+        """Open the records of a request before its block is there, and submit their serving as early as possible.
+
+        A single record is served in the block of its request, and a group in the next one. Serve only what this member
+        would release. The reader learns of a refusal when it asks for the keys. ``keys`` decides again.
         """
         context = self._context
         if not self.checked.is_set() or not await context.catch_up(announced.height):
             return
-        expected = expect_permits(context, self._foreseen(), announced.envelope)
-        if expected is None:
+        if (expected := expect_permits(context, self._foreseen(), announced.envelope)) is None:
             return
         permits, first = expected.permits, next(iter(expected.permits))
         async with self._turn(first):
             if not self._unreleased.keys().isdisjoint(permits):
                 return
-            writes = self._data_keys.store.writes
             with self._gathering.preparing():
-                records, _ = await self._wanted_records(peer, permits, expected.draft)
-                opened, _ = _fitting(await self._open_all(peer, records, expected.draft), CONTENTS_BYTES_MAX)
+                opened = await self._open_early(peer, expected)
+                if opened and expected.is_group:
+                    await outcome_of(context.ledger, context.commits, expected.request, REQUEST_WAIT_S)
                 if permits[first].case is None:
                     await self._gathering.wait(len(permits))
-            self._drop_opened_early()
-            self._opened_early[first, writes] = trio.current_time() + OPENED_EARLY_S, opened
-            if opened and ACCESSES.get(context.state, first) is None:
-                serving = ServeReads(tuple(opened)) if len(permits) > 1 else ServeAccess(first)
-                _, answer = await context.submit((announced.envelope, self._signed(serving)))
-                if isinstance(answer, bytes):
-                    ends = {access: permits[access].until_ms for access in opened}
-                    self._note_unreleased(ends, dict.fromkeys(opened, answer))
+            if expected.is_group:
+                for some in self._begin_serving(opened):
+                    await self._submit_early(ServeReads(some), {each: permits[each] for each in some})
+            elif opened and ACCESSES.get(context.state, first) is None:
+                await self._submit_early(ServeAccess(first), permits, announced.envelope)
 
-    def _drop_opened_early(self) -> None:
-        now_s = trio.current_time()
-        self._opened_early = {key: each for key, each in self._opened_early.items() if now_s < each[0]}
+    async def _submit_early(self, serving: Value, permits: Mapping[bytes, AccessEntry], *before: bytes) -> None:
+        """Submit a serving behind other envelopes. If that fails, ``keys`` serves as usual."""
+        *_, answer = await self._context.submit((*before, self._signed(serving)))
+        if isinstance(answer, bytes):
+            ends = {access: permit.until_ms for access, permit in permits.items()}
+            self._note_unreleased(ends, dict.fromkeys(permits, answer))
+
+    async def _open_early(self, peer: str, expected: ExpectedPermits) -> dict[bytes, _OpenedRecord]:
+        """Open the records that this member would release, and keep them for the request for their keys."""
+        writes = self._data_keys.store.writes
+        records, _ = await self._wanted_records(peer, expected.permits, expected.draft)
+        opened, _ = _fitting(await self._open_all(peer, records, expected.draft, {}), CONTENTS_BYTES_MAX)
+        self._opened_early.append(_OpenedEarly(dict(opened), trio.current_time() + OPENED_EARLY_S, writes))
+        return opened
+
+    def _take_opened_early(self, accesses: Collection[bytes]) -> tuple[dict[bytes, _OpenedRecord], bool]:
+        """Return the records that announcements have opened, and whether the store is unchanged since."""
+        while self._opened_early and self._opened_early[0].until_s <= trio.current_time():
+            self._opened_early.popleft()
+        taken, is_current = dict[bytes, _OpenedRecord](), True
+        for each in self._opened_early:
+            for access in each.records.keys() & accesses:
+                taken[access] = each.records.pop(access)
+                is_current &= each.writes == self._data_keys.store.writes
+        return taken, is_current
 
     async def _answer_peer(self, peer: str, request: R, give: Callable[[str, R], Awaitable[T]]) -> T | PeerRefusal:
         try:
@@ -397,7 +439,7 @@ class Gatekeeper:
             WithheldError: that member has no valid permit, or the ledger refused to serve the record.
         """
         held, data_key = await self._serve_one(peer, request, self._open_key, is_view=False)
-        return self._release(request.access, held, data_key)
+        return self._release(request.access, held, data_key, {})
 
     async def serve_view(
         self, peer: str, request: KeyRequest, make: Callable[[AccessEntry, RecordEntry], bytes]
@@ -448,18 +490,34 @@ class Gatekeeper:
                 )
                 if any(each.served_height is None and each.case is None for each in permits):
                     await self._gathering.wait(len(permits))
-            for serving in {*filter(None, map(self._early_servings.get, opened))}:
-                await outcome_of(self._context.ledger, self._context.commits, serving, SERVED_TIMEOUT_S)
-            for some in self._begin_serving(opened):
-                try:
-                    await self._serve(ServeReads(some))
-                except WithheldError as error:
-                    withheld |= dict.fromkeys(some, error)
-            released = self._release_all(peer, opened, withheld)
+            serve = partial(self._serve_all, opened)
+            if len(opened) > GROUPED_READS_MAX:
+                # The seals of many keys take as long as a round trip, so they are made while the block is agreed.
+                unserved, seals = await both(serve, partial(in_thread, self._seal_early, opened, reads_only=True))
+            else:
+                unserved, seals = await serve(), {}
+            withheld |= unserved
+            released = self._release_all(peer, opened, withheld, seals)
             if unlogged := await self._log_repeats([read.access for read in released.reads]):
                 others = {read.access: opened[read.access] for read in released.reads if read.access not in unlogged}
-                return self._release_all(peer, others, withheld | dict.fromkeys(unlogged, _not_logged()))
+                return self._release_all(peer, others, withheld | dict.fromkeys(unlogged, _not_logged()), seals)
             return released
+
+    async def _serve_all(self, accesses: Collection[bytes]) -> dict[bytes, WithheldError]:
+        """Wait until the ledger says that some permits are served. Return why it does not say so of the others."""
+        for serving in {*filter(None, map(self._early_servings.get, accesses))}:
+            await outcome_of(self._context.ledger, self._context.commits, serving, SERVED_TIMEOUT_S)
+        unserved = dict[bytes, WithheldError]()
+        for some in self._begin_serving(accesses):
+            try:
+                await self._serve(ServeReads(some))
+            except WithheldError as error:
+                unserved |= dict.fromkeys(some, error)
+        return unserved
+
+    def _seal_early(self, opened: Mapping[bytes, _OpenedRecord]) -> _Seals:
+        releases = {self._release_of(access, each.held): each.data_key for access, each in opened.items()}
+        return {release: seal_data_key(data_key.key, release) for release, data_key in releases.items()}
 
     async def _log_repeats(self, accesses: Sequence[bytes]) -> list[bytes]:
         """Store a line for each of these keys that was released before. Return those whose lines are not stored."""
@@ -484,10 +542,10 @@ class Gatekeeper:
     ) -> tuple[dict[bytes, _OpenedRecord], dict[bytes, WithheldError]]:
         """Open records and check their content, so that damaged records are not recorded as read."""
         records, withheld = await self._wanted_records(peer, accesses, self._context.state)
-        self._drop_opened_early()
-        _, early = self._opened_early.pop((accesses[0], self._data_keys.store.writes), (0, {}))
-        closed = {access: record for access, record in records.items() if access not in early}
-        found = {**early, **await self._open_all(peer, closed, self._foreseen())}
+        early, is_current = self._take_opened_early(accesses)
+        # Any write since the announcement may be a freeze or an objection.
+        uncleared = {access: record for access, record in records.items() if not is_current or access not in early}
+        found = {**early, **await self._open_all(peer, uncleared, self._foreseen(), early)}
         opened, failed = _fitting({access: found[access] for access in records}, room_bytes)
         return opened, withheld | failed
 
@@ -504,19 +562,25 @@ class Gatekeeper:
         return records, withheld
 
     async def _open_all(
-        self, peer: str, records: Mapping[bytes, bytes], state: StateReader
+        self, peer: str, records: Mapping[bytes, bytes], state: StateReader, early: Mapping[bytes, _OpenedRecord]
     ) -> dict[bytes, _OpenedRecord | WithheldError]:
-        """Open the records of some permits, in their order."""
+        """Open the records of some permits, in their order. Those in ``early`` only need their clearance again."""
+        if not records:
+            return {}
         found = dict[bytes, _OpenedRecord | WithheldError]()
         waiting, done, find = iter(records.items()), trio.Event(), self._finder()
 
         def open_next() -> None:
-            for access, record in waiting:
-                try:
-                    with self._data_keys.store.reading_once():
-                        found[access] = self._open(peer, access, record, state, find)
-                except WithheldError as error:
-                    found[access] = error
+            with self._data_keys.store.reading_once():
+                for access, record in waiting:
+                    try:
+                        place = find(record)
+                        held = self._permitted(peer, access, state, place)
+                        found[access] = (
+                            replace(early[access], place=place) if access in early else self._open(place, held)
+                        )
+                    except WithheldError as error:
+                        found[access] = error
 
         async def open_some() -> None:
             await in_thread(open_next, reads_only=True)
@@ -555,11 +619,9 @@ class Gatekeeper:
         earlier = self._early_servings.items()
         self._early_servings = {access: call for access, call in earlier if access in self._unreleased} | servings
 
-    def _open(self, peer: str, access: bytes, record: bytes, state: StateReader, find: _Finder) -> _OpenedRecord:
-        """Open the record of a permit, if this member would release it. This blocks on the vault."""
-        place = find(record)
-        held = self._permitted(peer, access, state, place)
-        data_key = self._read(held, self._data_keys.get, record)
+    def _open(self, place: FoundRecord, held: _HeldRecord) -> _OpenedRecord:
+        """Open a record that this member would release. This blocks on the vault."""
+        data_key = self._read(held, self._data_keys.get, held.access.record)
         beginning = self._read(held, self._vault.read, held.location.blob, 0)
         if len(beginning) != held.size_bytes:
             self._require_length(held)
@@ -567,10 +629,10 @@ class Gatekeeper:
             kind = kind_of_blob(data_key.key, held.record.commitment, beginning, held.size_bytes)
         except BlobError as error:
             raise self._damaged(held, str(error)) from None
-        return _OpenedRecord(place, data_key, kind, beginning if len(beginning) == held.size_bytes else None)
+        return _OpenedRecord(place, held, data_key, kind, beginning if len(beginning) == held.size_bytes else None)
 
     def _release_all(
-        self, peer: str, opened: dict[bytes, _OpenedRecord], withheld: dict[bytes, WithheldError]
+        self, peer: str, opened: dict[bytes, _OpenedRecord], withheld: dict[bytes, WithheldError], seals: _Seals
     ) -> ReleasedKeys:
         """Seal the keys of all records that were served and are still permitted."""
         state, reads, descriptions, height, reader = self._foreseen(), list[OpenedRead](), list[Description](), 0, b""
@@ -583,7 +645,7 @@ class Gatekeeper:
             if held.access.served_height is None:
                 withheld.setdefault(access, WithheldError("access.not_served", "it was not served; ask again"))
                 continue
-            key = self._release(access, held, each.data_key)
+            key = self._release(access, held, each.data_key, seals)
             reads.append(OpenedRead(access, key.sealed_key, key.served, key.size_bytes, each.data))
             location = each.place.location
             descriptions.append(
@@ -755,12 +817,17 @@ class Gatekeeper:
             raise WithheldError(code or "access.not_served", detail)
         return outcome
 
-    def _release(self, access_id: bytes, held: _HeldRecord, data_key: DataKey) -> ReleasedKey:
+    def _release(self, access_id: bytes, held: _HeldRecord, data_key: DataKey, seals: _Seals) -> ReleasedKey:
         height = held.access.served_height
         assert height is not None, "no key without the committed trace"
+        release = self._release_of(access_id, held)
+        sealed = seals.get(release) or seal_data_key(data_key.key, release)
+        return ReleasedKey(sealed, self._served_by(access_id, height), height, held.size_bytes)
+
+    def _release_of(self, access_id: bytes, held: _HeldRecord) -> Release:
         reader = PEOPLE.get(self._context.state, held.access.requester)
         assert reader is not None, "a permit is for a person who is registered"
-        release = Release(
+        return Release(
             chain_id=self._context.custodian.chain_id,
             access=access_id,
             record=held.access.record,
@@ -770,8 +837,6 @@ class Gatekeeper:
             purpose=held.access.purpose,
             commitment=held.record.commitment,
         )
-        sealed = seal_data_key(data_key.key, release)
-        return ReleasedKey(sealed, self._served_by(access_id, height), height, held.size_bytes)
 
     def _served_by(self, access_id: bytes, height: int) -> bytes:
         """Return the transaction that has served a permit. It is looked up once for all permits of its call."""
@@ -987,19 +1052,19 @@ class Reader:
         self._silent_since_ms: dict[str, int] = {}
         self._groups = Batcher[KeysRequest, _KeysAnswer](GROUPS_AT_ONCE, GROUP_MAX, GROUP_WAIT_S)
 
-    async def announce(self, custodian: str, envelope: bytes) -> None:
-        """Show a custodian a signed request for records, so that it can submit the serving for the same block.
+    async def announce(self, custodian: str, envelope: bytes, *, is_group: bool = False) -> None:
+        """Show a custodian a signed request, so that it can serve early. The caller then fetches the keys as usual.
 
-        The caller submits the request afterwards, and then fetches the keys as usual.
+        Submit a single request afterwards, because it can share a block with its serving. Submit a group before.
         """
-        context = self._context
+        context, service = self._context, ANNOUNCE_GROUP_SERVICE if is_group else ANNOUNCE_SERVICE
         announced = AnnouncedRead(envelope, context.ledger.head.height)
         member = present_name(custodian, context.state)
         if member == context.member:
-            with trio.move_on_after(ANNOUNCE_SERVICE.timeout_s):
+            with trio.move_on_after(service.timeout_s):
                 await self._own.serve_with_request(member, announced)
         elif member not in self._silent_since_ms:
-            await ANNOUNCE_SERVICE.ask(context.peers, member, announced)
+            await service.ask(context.peers, member, announced)
 
     async def fetch_key(self, access_id: bytes, *, builds_view: bool = False) -> ReleasedKey:
         """Return the record's key, sealed to the reader of an access.

@@ -1,12 +1,11 @@
-"""Tries a reader's request before it is in a block, so that its custodian can put the serving into the same block."""
+"""Tries a reader's request before it is in a block, so that its custodian can serve it early."""
 
 from typing import NamedTuple
 
 from caretrace.protocol.access import RequestReads
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.genesis import Parameters
-from caretrace.protocol.transaction import derived_id
-from node.contracts.access import SHARED_BLOCK_SINCE
+from caretrace.protocol.transaction import Transaction, derived_id
 from node.contracts.entries import ACCESSES, PEOPLE, AccessEntry, Practitioner
 from node.contracts.protocol import version_in_force
 from node.contracts.registry import execute
@@ -16,15 +15,12 @@ from node.member.context import MemberContext
 
 
 class ExpectedPermits(NamedTuple):
-    """The permits that the next block would give, by their ids, and the state after their request."""
+    """A request's id, the unserved permits that it gives by their ids, and the state after it."""
 
+    request: bytes
+    is_group: bool
     permits: dict[bytes, AccessEntry]
     draft: StateReader
-
-
-def can_share_block(state: StateReader, count: int) -> bool:
-    """Tell whether a request for so many records and its serving may be in one block."""
-    return count == 1 or version_in_force(state) >= SHARED_BLOCK_SINCE
 
 
 def expect_permits(context: MemberContext, state: StateReader, envelope: bytes) -> ExpectedPermits | None:
@@ -32,38 +28,42 @@ def expect_permits(context: MemberContext, state: StateReader, envelope: bytes) 
 
     Attack: a member sends invented requests, so that the custodian pays for servings that the ledger refuses.
     """
-    header, chain_id = context.ledger.head.header, context.custodian.chain_id
     try:
-        request = admit(envelope, chain_id, context.now_s(), verify=True)
+        request = admit(envelope, context.custodian.chain_id, context.now_s(), verify=True)
         check_method(request, state)
         check_payer(request, state)
     except AdmissionError:
         return None
-    asked, body = request.arguments, request.body
-    if not isinstance(asked, RequestReads) or not can_share_block(state, len(asked.records)):
+    if not isinstance(asked := request.arguments, RequestReads):
         return None
-    if context.ledger.is_replay(request.id, body.not_after_s):
+    try:
+        is_committed = context.ledger.is_replay(request.id, request.body.not_after_s)
+        draft = state if is_committed else _state_after(context, state, request)
+    except ContractError:
         return None
+    accesses = (derived_id(request.id, place) for place in range(len(asked.records)))
+    permits = {each: permit for each in accesses if (permit := ACCESSES.get(draft, each)) and not permit.served_height}
+    # Patients may have to wait for a conversation.
+    if not permits or not isinstance(PEOPLE.get(state, next(iter(permits.values())).requester), Practitioner):
+        return None
+    return ExpectedPermits(request.id, len(asked.records) > 1, permits, draft)
+
+
+def _state_after(context: MemberContext, state: StateReader, request: Transaction) -> StateReader:
+    header, body = context.ledger.head.header, request.body
     call = Call(
         tx_id=request.id,
         signers=body.signers,
         payer=body.payer,
         method=body.method,
-        arguments=asked,
+        arguments=request.arguments,
         height=header.height + 1,
         time_ms=max(header.time_ms + 1, context.wall_ms()),
         parameters=Parameters(),  # They only say how long the permit lives.
         validators=context.ledger.validators,
-        chain_id=chain_id,
+        chain_id=context.custodian.chain_id,
         version=version_in_force(state),
     )
     draft = Overlay(state)
-    try:
-        draft.apply(execute(call, state).writes)
-    except ContractError:
-        return None
-    accesses = (derived_id(request.id, place) for place in range(len(asked.records)))
-    permits = {access: permit for access in accesses if (permit := ACCESSES.get(draft, access))}
-    reader = PEOPLE.get(state, next(iter(permits.values())).requester)
-    # Patients may have to wait for a conversation.
-    return ExpectedPermits(permits, draft) if isinstance(reader, Practitioner) else None
+    draft.apply(execute(call, state).writes)
+    return draft
