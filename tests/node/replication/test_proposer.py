@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.protocol.access import RequestReads
 from caretrace.protocol.consent import Revoke
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.transaction import Transaction
@@ -180,7 +181,7 @@ def test_a_revocation_stands_before_all_that_came_earlier(primary: Primary) -> N
     ("calls", "block_ms", "pressing", "held_ms"),
     [
         (CROWD_CALLS - 1, 30, "", HOLD_MS),
-        (CROWD_CALLS, 30, "", 30),
+        (CROWD_CALLS, 30, "", 60),
         (CROWD_CALLS, 300, "", CROWD_HOLD_MS_MAX),
         (CROWD_CALLS, 300, "revocation", HOLD_MS),
         (CROWD_CALLS, 300, "emergency", HOLD_MS),
@@ -204,3 +205,16 @@ def test_the_calls_of_a_crowd_wait_for_each_other_unless_one_is_pressing(
         primary.add("in an emergency")
 
     assert primary.proposer.due_ms(committed_ms) == committed_ms + held_ms
+
+
+def test_the_groups_of_a_chart_are_no_crowd(primary: Primary) -> None:
+    primary.add("first")
+    primary.proposer.want(primary.wanted)
+    primary.proposer.draft(1000)
+    for number in range(CROWD_CALLS):
+        group = RequestReads((bytes([number]) * 32, b"r" * 32), "TREAT")
+        primary.mempool.add(primary.story.sign("access.request/2", group, [Actor("ben")], "north"))
+    primary.proposer.on_commit(1300)
+    primary.proposer.want(primary.wanted)
+
+    assert primary.proposer.due_ms(1300) == 1300 + HOLD_MS
