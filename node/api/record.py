@@ -62,6 +62,7 @@ from node.api.delegates import excluded_caller, is_hidden, limited_caller, withh
 from node.api.ledger import BULK_MIN, Wait, all_refused
 from node.api.people import links_of
 from node.api.replies import (
+    BY_CONTENT,
     RETRY_AFTER_S,
     STATED_BYTES_MAX,
     BeforeNumber,
@@ -598,7 +599,10 @@ IMPORT = "import"
 """The system of everything that the operator sends, unless the request names another."""
 
 Amends = Annotated[str, Query(max_length=64, description="the record (r-…) that this one corrects")]
-Codes = Annotated[str, Query(max_length=256, description="a category, or several with commas")]
+Codes = Annotated[
+    str,
+    Query(max_length=256, description="a category, several with commas, or auto: by the content, which implies once"),
+]
 Day = Annotated[
     str, Query(alias="date", max_length=21, description="clinical day, YYYY-MM-DD, or the first and the last, with /")
 ]
@@ -695,24 +699,25 @@ class NewRecords:
         Without ``once``, it is a new record that is as strict as those with the same content; 409 if they are erased.
 
         With ``several``, the body is a MessagePack array of up to 50 contents of the patient, of at most 16 MiB. Each
-        is a map (``node.api.record``), and is added as with ``once``. One transaction registers all new ones,
-        or none.
+        is a map (``node.api.record``), and is added as with ``once``. One transaction registers all new ones, or none.
         A map has ``content`` and ``category``, and may have ``sensitivity``, ``guessed``, ``date``, ``source``,
         ``unless_named``, and a ``name`` for later entries. Corrections, and calls above 12 KiB, take more transactions.
         """
-        system, wishes = _system(request, system), self._wishes(request, Wishes(go_on, dry_run, again, basis, by))
+        system, wishes = (
+            _system(request, system),
+            self._wishes(request, Wishes(go_on, dry_run, again, basis, by, number)),
+        )
         patient = await self._stamped(stamp, number) if stamp else patient
         if several:
-            return await self._add_several(request, patient, system, wishes, number, wait)
+            return await self._add_several(request, patient, system, wishes, wait)
         if dry_run or go_on:
             raise ProblemError(400, "request.invalid", "dry_run and go_on require several", field="several")
         about = replace(self._about(patient, category, sensitivity, _read_days(day), amends), guessed=guessed)
         about = _loosened(request, about, not_about) if amends else about
-        said = StatedRecord(content=b"", category="", source=source, unless_named=unless_named, url=url, put=put)
+        said = StatedRecord(content=b"", category=category, source=source, unless_named=unless_named, url=url, put=put)
         said = msgspec.structs.replace(said, target=target, record=record, new=new, if_version=if_version)
-        once = once or unless_named or bool(put or record or if_version)
+        once = once or unless_named or category == BY_CONTENT or bool(put or record or if_version)
         filed = await self._take(request, _entry(said, about, system), wishes, once=once)
-        await self._filing.note_delivery([filed], number)
         note_loosening(by, amends, about.not_about, about.overrides)
         return _filed_reply(filed, await self._status(filed, wait))
 
@@ -727,7 +732,7 @@ class NewRecords:
         return did
 
     async def _add_several(
-        self, request: Request, patient: str, system: str, wishes: Wishes, number: Sequence[str], wait_s: float
+        self, request: Request, patient: str, system: str, wishes: Wishes, wait_s: float
     ) -> Reply[FiledRecords]:
         if wait_s:
             raise ProblemError(400, "request.invalid", "wait is for a single content", field="wait")
@@ -738,7 +743,6 @@ class NewRecords:
         with custody_problems():
             async with self._deposits:
                 made = await self._filing.deliver(entries, wishes)
-        await self._filing.note_delivery(made, () if wishes.is_dry else number)
         return _filed_together_reply(made)
 
     async def _status(self, filed: FilingResult, wait_s: float) -> str:
@@ -795,7 +799,8 @@ class NewRecords:
         before = None if raw is None else RECORDS.get(self._services.ledger.state, raw)
         if raw is not None and before is None:
             raise not_found("record", "record.not_found")
-        names = tuple(category_of(code) for code in category.split(",")) if category or before is None else ()
+        is_stated = category != BY_CONTENT if before is None else bool(category)
+        names = tuple(category_of(code) for code in category.split(",")) if is_stated else ()
         known = tuple(name for name in names if name is not None)
         if len(known) != len(names):
             detail = f"one of {', '.join(CATEGORIES)}, or a code of one"
@@ -822,6 +827,7 @@ def _entry(stated: StatedRecord, about: About, system: str) -> Entry:
         unless_named=stated.unless_named,
         if_version=stated.if_version,
         links=stated.links,
+        is_unclassified=stated.category == BY_CONTENT,
     )
     return Entry(delivery, system, stated.url)
 

@@ -255,6 +255,10 @@ def patient_stamp(did: str, patient_id: str, numbers: Iterable[str]) -> str:
     return f"{did}/{sha256(msgspec.json.encode([patient_id, *sorted(numbers)])).hexdigest()}"
 
 
+BY_CONTENT = "auto"
+"""In the place of a category: the sender leaves the classification to the node."""
+
+
 class StatedRecord(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, omit_defaults=True):
     """One content, and its sender's statements about it. ``POST /v1/records`` explains them.
 

@@ -169,6 +169,18 @@ def classify(
     )
 
 
+def holds_nothing(resource: dict[str, Any]) -> bool:
+    """Tell whether a resource has no attachment, and no other resource in it. Its filing then gives no warning."""
+    return not any(
+        place in _ATTACHMENTS
+        or place.lower().endswith("attachment")
+        or "data" in each
+        or str(each.get("url")).startswith("data:")
+        or (each is not resource and "resourceType" in each)
+        for place, each in objects_of(resource)
+    )
+
+
 def _topics_in(contents: Contents) -> tuple[set[str], bool]:
     """Return the topics of all that lies in a resource, and whether all of it was looked into."""
     letters = [text_in(each) for each in contents.files]

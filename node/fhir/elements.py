@@ -58,7 +58,7 @@ def values_at(resource: dict[str, Any], path: str) -> Iterator[Any]:
         for each in objects:
             for name in names if isinstance(each, dict) else ():
                 if isinstance(value := each.get(name), list):
-                    found += [item for item in value if item is not None]
+                    found += [item for item in value if item is not None] if None in value else value
                 elif value is not None:
                     found.append(value)
         if not found:
@@ -75,6 +75,9 @@ def _steps(path: str) -> tuple[tuple[str, ...], ...]:
     )
 
 
+_NESTING = (dict, list)
+
+
 def objects_of(resource: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield a resource and every object in it, each with the name of the element that it stands in.
 
@@ -84,9 +87,9 @@ def objects_of(resource: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]
     for place, each in within:
         if isinstance(each, dict):
             yield place, each
-            within += [(name, value) for name, value in each.items() if isinstance(value, dict | list)]
+            within += [(name, value) for name, value in each.items() if isinstance(value, _NESTING)]
         else:
-            within += [(place, value) for value in each if isinstance(value, dict | list)]
+            within += [(place, value) for value in each if isinstance(value, _NESTING)]
 
 
 # --- Strict reading ---------------------------------------------------------------------------------------------------

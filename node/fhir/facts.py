@@ -7,7 +7,7 @@ their wholes. The facts of a resource are its names, its subject matter and its 
 import json
 import re
 from base64 import b64decode
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -167,6 +167,11 @@ class FiledResource(NamedResource, Protocol):
     @property
     def filed(self) -> Classification:
         """How it would be filed alone."""
+
+
+def refers_to(content: bytes, names: Container[str]) -> bool:
+    """Tell whether a resource refers to one of some entries, also by a whole address that ends with its name."""
+    return any(each in names or "/".join(each.split("/")[-2:]) in names for each in addresses_in(content))
 
 
 def file_parts(resources: Sequence[FiledResource]) -> list[Classification]:
@@ -655,8 +660,11 @@ def _is_link(element: str, text: str) -> bool:
     return text.startswith("urn:caretrace:") or may_be_entry(without_version(text))
 
 
+_HASHED_JSON = json.JSONEncoder(default=repr)
+
+
 def _hash(values: Iterable[Any]) -> str:
-    return blake2b(json.dumps(values, default=repr).encode(), digest_size=16).hexdigest()
+    return blake2b(_HASHED_JSON.encode(values).encode(), digest_size=16).hexdigest()
 
 
 def _concept(resource: Json) -> tuple[Json, str]:

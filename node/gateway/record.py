@@ -8,6 +8,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
+from functools import partial
 from http import HTTPStatus
 from typing import Literal, NamedTuple
 from urllib.parse import parse_qsl
@@ -18,6 +19,7 @@ from starlette.responses import Response
 
 from caretrace.protocol.record import REGISTERED_MAX
 from node.api.replies import (
+    BY_CONTENT,
     FHIR_MEDIA_TYPE,
     FHIR_PATH,
     MSGPACK,
@@ -35,12 +37,13 @@ from node.fhir.classification import (
     Classification,
     StatedFacts,
     classify,
+    holds_nothing,
     is_about_unread,
 )
 from node.fhir.elements import URI_SYSTEM, FhirError
-from node.fhir.facts import RECORD_URN, facts_of, file_parts, referred_first
-from node.fhir.file_formats import parse_resource
-from node.fhir.people import PatientNames
+from node.fhir.facts import RECORD_URN, facts_of, file_parts, referred_first, refers_to
+from node.fhir.file_formats import in_r4, parse_resource
+from node.fhir.people import PatientNames, require_subject
 from node.fhir.search import DOCUMENT
 from node.gateway.people import Patient, RecentPatients, patient_of, patients_of_entries
 from node.gateway.requests import (
@@ -337,7 +340,11 @@ async def store_record(patients: RecentPatients, asked: FhirRequest) -> Response
     is_new = _is_said_to_be_new(asked.headers.get(NEW, ""))
 
     async def store(patient: Patient) -> tuple[Draft, DepositResult]:
-        draft = await trio.to_thread.run_sync(_drafted, asked, resource, patient, _names_of(asked, patient), write)
+        drafted = partial(_drafted, asked, resource, patient, _names_of(asked, patient), write)
+        if len(asked.body) <= INLINE_BYTES_MAX and _node_classifies(asked, resource):
+            draft = drafted(by_node=True)
+        else:
+            draft = await trio.to_thread.run_sync(drafted)
         await _check_id(asked, draft)
         return draft, await (_deposit_as_new(asked, draft) if is_new else _deposit_one(asked, draft, _LOOK_S))
 
@@ -393,6 +400,11 @@ def _names_of(asked: FhirRequest, patient: Patient, entries: Mapping[str, str] |
     return PatientNames(ids, urls, frozenset({*numbers, (URI_SYSTEM, patient.patient)}), entries or {})
 
 
+def _node_classifies(asked: FhirRequest, resource: Resource) -> bool:
+    """Tell whether the node's classification is enough. The gateway needs its own for warnings about attachments."""
+    return asked.about.classifies and holds_nothing(resource)
+
+
 def _drafted(
     asked: FhirRequest,
     resource: Resource,
@@ -400,8 +412,10 @@ def _drafted(
     names: PatientNames,
     write: Write,
     labels: tuple[str, ...] = (),
+    *,
+    by_node: bool = False,
 ) -> Draft:
-    """Check that a resource can be stored, and decide how it is filed. This blocks, because it also reads letters.
+    """Check that a resource can be stored. Unless it is classified ``by_node``, this blocks, because it reads letters.
 
     Raises:
         ProblemError: it may be about another patient.
@@ -414,9 +428,12 @@ def _drafted(
         # Resources within this one call the patient as this one does, such as by an entry of the Bundle.
         written["contained"] = with_references(resource["contained"], {called: person})
     try:
-        filed = classify(
-            written, names, datetime.fromtimestamp(asked.now_ms / 1000, UTC).year + 1, StatedFacts(labels=labels)
-        )
+        if by_node:
+            require_subject(in_r4(written), names, {})
+            filed = Classification(categories=(BY_CONTENT,))
+        else:
+            year_max = datetime.fromtimestamp(asked.now_ms / 1000, UTC).year + 1
+            filed = classify(written, names, year_max, StatedFacts(labels=labels))
     except FhirError as error:
         raise ProblemError(422, error.code, str(error), field=error.field) from None
     return Draft(resource=written, patient=patient, filed=filed, write=write)
@@ -863,7 +880,10 @@ async def _drafts(
     patients: Mapping[str, Patient],
     labels: tuple[str, ...],
 ) -> dict[int, Draft]:
-    """Check every record, and decide how it is filed. Parts are filed as strictly as the whole."""
+    """Check every record, and decide how it is filed. Parts are filed as strictly as the whole.
+
+    Entries that refer to no other entry have nothing to pass on, so the node alone can classify them.
+    """
     entries = {name: entry.kind for entry in records for name in entry.names}
     known = dict[str, Patient]()
     stated = []
@@ -875,12 +895,18 @@ async def _drafts(
             known[text] = listed or await patient_of(asked, with_references(subject, references))
         patient = known[text]
         stated.append((asked, entry.resource, patient, _names_of(asked, patient, entries), entry.write, labels))
-    drafts = await trio.to_thread.run_sync(lambda: [_drafted(*each) for each in stated])
-    parts = [_Part(*entry.in_bundle, draft.filed) for entry, draft in zip(records, drafts, strict=True)]
-    filed = await trio.to_thread.run_sync(file_parts, parts)
+
+    def drafted() -> list[Draft]:
+        named, others = [entry.in_bundle for entry in records], {*entries, *references} - {*patients}
+        if not labels and not any(refers_to(each.content, others) for each in named):
+            return [_drafted(*each, by_node=_node_classifies(asked, each[1])) for each in stated]
+        drafts = [_drafted(*each) for each in stated]
+        filed = file_parts([_Part(*each, draft.filed) for each, draft in zip(named, drafts, strict=True)])
+        return [replace(draft, filed=each) for draft, each in zip(drafts, filed, strict=True)]
+
     return {
-        entry.place: replace(draft, filed=each, path=f"Bundle.entry[{entry.place}].resource", url=entry.url)
-        for entry, draft, each in zip(records, drafts, filed, strict=True)
+        entry.place: replace(draft, path=f"Bundle.entry[{entry.place}].resource", url=entry.url)
+        for entry, draft in zip(records, await trio.to_thread.run_sync(drafted), strict=True)
     }
 
 

@@ -125,7 +125,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     ``programs_url`` as the server's address, and get their tokens at ``token_url``, which the gateway passes to
     ``TOKEN``. ``provider`` is the discovery document of the OpenID provider at ``issuer``. ``protocol_version`` is the
     ledger's, by its newest block, and ``record_bytes_max`` the size of the largest body of ``POST /v1/records``.
-    ``pages`` is None if the gateway serves no pages for staff.
+    ``pages`` is None if the gateway serves no pages for staff. A node that ``classifies`` takes the category ``auto``.
     """
 
     member: str
@@ -137,6 +137,7 @@ class Configuration(msgspec.Struct, frozen=True, kw_only=True):
     provider: Annotated[dict[str, Any], msgspec.Meta(extra_json_schema={"externalDocs": {"url": _DISCOVERY}})]
     protocol_version: int = 0
     record_bytes_max: int = 0
+    classifies: bool = False
     pages: PagesSettings | None = None
 
     @property

@@ -489,5 +489,6 @@ def _configuration(home: Home, settings: GatewaySettings, services: Services) ->
         issuer=settings.issuer,
         provider={},
         record_bytes_max=services.record_bytes_max,
+        classifies=True,
         pages=pages_settings(settings, ca) if settings.client_id else None,
     )

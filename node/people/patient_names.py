@@ -204,12 +204,15 @@ class PatientNumbers:
 
     async def note_delivery(self, records: Sequence[bytes], numbers: Sequence[str]) -> None:
         """Store by which numbers the patient of new records was named."""
-        if records and numbers:
-            await in_thread(
-                lambda: self._keep(_DELIVERY + records[0], _Delivery(tuple(records), self.digests(numbers)))
-            )
+        if numbers:
+            await in_thread(self.keep_delivery, records, numbers)
 
     # The methods below block on the disk.
+
+    def keep_delivery(self, records: Sequence[bytes], numbers: Sequence[str]) -> None:
+        """Do what ``note_delivery`` does, as a part of this thread's transaction."""
+        if records and numbers:
+            self._keep(_DELIVERY + records[0], _Delivery(tuple(records), self.digests(numbers)))
 
     def owner(self, number: str) -> bytes | None:
         """Return the patient that a number belongs to."""

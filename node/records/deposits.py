@@ -43,18 +43,23 @@ from node.fhir.facts import begin_digest
 from node.fhir.file_formats import as_utf8
 from node.member.context import MemberContext
 from node.member.threads import in_thread
+from node.member.together import Batcher
 from node.records.held_records import Details, find_label_key, pack_details, read_details, show_date
 from node.records.labels import Labels, group_tags, without_labels
 from node.records.registrations import Registration, Registrations, current_id
 from node.vault.data_keys import DataKey, DataKeys
 from node.vault.errors import VaultError, VaultFullError
 from node.vault.store import synced_later
-from node.vault.vault import BlobWriter, Vault
+from node.vault.vault import SMALL_BYTES_MAX, BlobWriter, Vault
 
 # --- Deposits ---------------------------------------------------------------------------------------------------------
 
 
 WRITE_BYTES = 1 << 20
+JOINT_BYTES_MAX = SMALL_BYTES_MAX // 2
+"""The ciphertext of such a content is a row, so a transaction that fails leaves no file behind."""
+
+_Storing = Callable[[], None]
 
 
 class DepositError(Exception):
@@ -151,6 +156,7 @@ class Deposits:
         self._data_keys = data_keys
         self._labels = labels
         self._abouts: dict[bytes, About] = {}
+        self._joint = Batcher[_Storing, Exception | None]()
         self.registrations = Registrations(context, vault, data_keys, self._forget_abouts)
 
     def _forget_abouts(self, records: Iterable[bytes]) -> None:
@@ -189,7 +195,7 @@ class Deposits:
 
         ``decide`` gets the digest and the length of the whole content. It returns how to file it, or the result if
         nothing is to be stored. ``remember`` gets the record's id before the record is stored. ``keep`` gets it in the
-        store's transaction. ``gather`` waits briefly for other records, whose registrations can share a block.
+        store's transaction. ``gather`` waits briefly for other records, so that small ones share a sync and a block.
 
         Raises:
             DepositError: the content is empty, or the node rejects the call.
@@ -223,12 +229,32 @@ class Deposits:
                     await in_thread(note)
                 if remember:
                     await remember(record)
-            await in_thread(self._store, owed, [(DataKey(key, blob, 0), file)], partial(keep, record))
-        if gather:
-            with trio.CancelScope(shield=True):  # A stored record must be submitted.
+            store = partial(self._store, owed, [(DataKey(key, blob, 0), file)], partial(keep, record))
+            if gather and sealer.size_bytes <= JOINT_BYTES_MAX:
                 await gather()
+                await self._store_with_others(store)
+            else:
+                await in_thread(store)
         await self._submit(owed, [about])
         return DepositedRecord(record, owed.transaction, sealer.size_bytes)
+
+    async def _store_with_others(self, store: _Storing) -> None:
+        with trio.CancelScope(shield=True):  # Another task may store it, and a stored record must be submitted.
+            error = await self._joint.ask(None, store, lambda storings: in_thread(self._store_all, storings))
+        if error:
+            raise error
+
+    def _store_all(self, storings: Sequence[_Storing]) -> dict[_Storing, Exception | None]:
+        """Store the records of several requests in one transaction. One that fails does not fail the others."""
+        errors: dict[_Storing, Exception | None] = dict.fromkeys(storings)
+        with self._data_keys.store.together():
+            for store in storings:
+                try:
+                    with self._data_keys.store.attempt():
+                        store()
+                except Exception as error:  # noqa: BLE001 - its own request raises it
+                    errors[store] = error
+        return errors
 
     async def _submit(self, owed: Registration, abouts: Sequence[About]) -> None:
         self._abouts |= zip(owed.records, abouts, strict=True)

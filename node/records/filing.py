@@ -14,6 +14,7 @@ import msgspec
 import trio
 from msgspec.structs import replace as changed
 
+from caretrace.keys.did import encode_did
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import TAGS_MAX, RegisterRecords
@@ -21,8 +22,9 @@ from caretrace.protocol.refusals import refusal_of
 from node.contracts.entries import RECORDS
 from node.contracts.protocol import version_in_force
 from node.contracts.record_state import load_versions
-from node.fhir.classification import NOT_COMPARED, UNREAD
+from node.fhir.classification import NOT_COMPARED, UNREAD, holds_nothing
 from node.fhir.contents import documents_in
+from node.fhir.elements import URI_SYSTEM
 from node.fhir.facts import NO_FACTS, Address, Facts, facts_in, facts_of, keyed, with_records
 from node.fhir.file_formats import BEGINNING_BYTES, RESOURCE_BYTES_MAX, Outline, can_be_read, resource_in
 from node.fhir.people import Traits, numbers_named, numbers_of, patients_in, traits_of
@@ -69,6 +71,7 @@ log = logging.getLogger("caretrace.custody")
 
 
 TURN_WAIT_S = 30.0
+QUICK_BYTES_MAX = 4096
 SMALL_BYTES_MAX = 4 << 20
 """Larger resources are read one at a time, because each needs many times its size in memory."""
 
@@ -88,6 +91,7 @@ class Wishes(NamedTuple):
         goes_on: store the other entries if some are unclear or erased.
         is_dry: only decide.
         again: erased records that the person ``by`` wants added again, because of the law ``basis``.
+        named_by: the numbers by which it has named the patient. Its records follow if one of them is moved.
     """
 
     goes_on: bool = False
@@ -95,6 +99,7 @@ class Wishes(NamedTuple):
     again: tuple[str, ...] = ()
     basis: str = ""
     by: str = ""
+    named_by: Sequence[str] = ()
 
 
 NO_WISHES = Wishes()
@@ -222,12 +227,13 @@ class Filing:
             if replay.is_whole:
                 whole = entry._replace(delivery=changed(entry.delivery, content=beginning))
                 if not once:
-                    return await self._add(await self._read(whole))
+                    return await self._noted(await self._add(await self._read(whole)), wishes)
                 async with self._turns.wait(entry.delivery.about.patient):
                     return (await self._deliver([whole], wishes))[0]
         # ``replay`` has it too, and a second copy would stay in memory until everything is sealed.
         beginning = beginning[:BEGINNING_BYTES]
-        return await self._take_stream(replay, entry, wishes, Outline() if can_be_read(beginning) else None, once=once)
+        outline = Outline() if can_be_read(beginning) else None
+        return await self._noted(await self._take_stream(replay, entry, wishes, outline, once=once), wishes)
 
     async def move(self, record: bytes, patient: bytes, content: bytes) -> FilingResult:
         """Add a record's content to another patient's file with the same filing, and withdraw the record.
@@ -270,10 +276,11 @@ class Filing:
             deposited=done[0], answer="same", first=first, version=number + 1, amends=record, guesses=reviewed.guesses
         )
 
-    async def note_delivery(self, made: Sequence[FilingResult], numbers: Sequence[str]) -> None:
-        """Remember by which numbers new records and versions came, so that they can follow a number that is moved."""
-        stored = [each.deposited for each in made if each.answer in ADDING | CORRECTING]
-        await self._parts.patient_numbers.note_delivery([each.record for each in stored if each], numbers)
+    async def _noted(self, made: FilingResult, wishes: Wishes) -> FilingResult:
+        """Store by which numbers a new record or version came, where ``Storing`` has not stored it with the record."""
+        if made.deposited and made.answer in ADDING | CORRECTING:
+            await self._parts.patient_numbers.note_delivery([made.deposited.record], wishes.named_by)
+        return made
 
     async def _deny(self, record: bytes, reviewed: ReviewedRecord | None, topics: tuple[str, ...]) -> None:
         """Store that a record is not about some topics.
@@ -301,11 +308,8 @@ class Filing:
         return await _require_documents(self._parts, patient, [resource, *await in_thread(documents_in, resource)])
 
     async def _deliver(self, entries: Sequence[Entry], wishes: Wishes) -> list[FilingResult]:
-        def read() -> list[tuple[Delivery, list[dict[str, Any]]]]:
-            return [(each, documents_in(each.resource) if each.resource else []) for each in map(_parsed, entries)]
-
         deliveries, checked = list[Delivery](), set[str]()
-        for each, documents in await in_thread(read):
+        for each, documents in await _with_documents(entries):
             # An import has checked its whole file. Two systems may use one id for different patients.
             if each.resource is not None and "id" not in each.resource and _naming(each.resource) not in checked:
                 checked.add(_naming(each.resource))
@@ -382,9 +386,10 @@ class Filing:
 
         def make() -> Plan:
             file = PatientFile(known, patient, size_bytes or max(len(each.content) for each in deliveries))
-            return Planner(known, file, self._parts.wall_ms(), wishes.again).plan(deliveries)
+            return Planner(known, file, self._parts.wall_ms(), wishes.again).plan([*map(self._classified, deliveries)])
 
         plan = await in_thread(make)
+        plan.named_by = wishes.named_by
         for place, step in enumerate(plan.steps):
             if not wishes.goes_on and (error := _error_of(step, place)):
                 raise error
@@ -396,6 +401,22 @@ class Filing:
                     "%s adds the erased record %s again, because of %s", show_person(wishes.by), erased, wishes.basis
                 )
         return plan
+
+    def _classified(self, delivery: Delivery) -> Delivery:
+        """Return a delivery as if its sender had classified it. This blocks.
+
+        Raises:
+            FilingError: the sender has not, and the content says nothing about itself.
+        """
+        if not delivery.is_unclassified:
+            return delivery
+        if delivery.resource is None:
+            detail = "the node cannot read this content, so give its category"
+            raise FilingError(Obstacle.INVALID, "category.unknown", detail, field="category")
+        version = version_in_force(self._parts.ledger.state)
+        about, found = filed_by(delivery.resource, delivery.about, self._parts.wall_ms(), version)
+        about = replace(about, guessed=(*about.guessed, *found.guessed_labels))
+        return changed(delivery, about=about, classification=found)
 
     async def _add(self, delivery: Delivery) -> FilingResult:
         """Store a content as a new record, or as the correction that its sender names."""
@@ -540,6 +561,18 @@ class Filing:
         return replace(filed, withdraws=found.is_withdrawn), (*found.guesses, *delivery.warnings)
 
 
+async def _with_documents(entries: Sequence[Entry]) -> list[tuple[Delivery, list[dict[str, Any]]]]:
+    """Parse entries, and return each with the documents in it."""
+    content = entries[0].delivery.content
+    # For a single result, the change of thread would cost more than the work.
+    if len(entries) == 1 and len(content) <= QUICK_BYTES_MAX and content.startswith(b"{"):
+        delivery = _parsed(entries[0])
+        if delivery.resource and holds_nothing(delivery.resource):
+            return [(delivery, [])]
+    parsed = map(_parsed, entries)
+    return await in_thread(lambda: [(each, documents_in(each.resource) if each.resource else []) for each in parsed])
+
+
 def _parsed(entry: Entry) -> Delivery:
     delivery = entry.delivery
     resource = resource_in(delivery.content)
@@ -619,7 +652,8 @@ async def _require_patient(parts: FilingParts, patient: bytes, resource: dict[st
         FilingError: this member knows another patient by a number in the resource, or another name or birth date.
     """
     numbers = numbers_named(resource)
-    if numbers and await parts.patient_numbers.compare(patient, numbers) == "another":
+    is_by_did = numbers == (f"{URI_SYSTEM}|{encode_did(patient)}",)
+    if numbers and not is_by_did and await parts.patient_numbers.compare(patient, numbers) == "another":
         detail = "this member knows another patient by the number in the resource"
         hint = "check that the file is about this patient; nothing was added"
         raise FilingError(Obstacle.INVALID, "patient.another", detail, field="patient", hint=hint)
@@ -849,14 +883,16 @@ class Storing:
             part, left, stated, abouts = left[:count], left[count:], abouts[:count], abouts[count:]
             steps = [step for _, step in part]
             contents = [with_records(step.delivery.content, plan.links(step, ids)) for step in steps]
-            keep = partial(self._keep_new, plan, steps, ids)
+            keep = partial(self._keep_all, plan, steps, ids, *(each.record for each in group.planned))
             deposited = await self._deposits.take_together(group, stated, contents, keep)
             made |= {place: each for (place, _), each in zip(part, deposited, strict=True)}
         return made
 
-    def _keep_new(self, plan: Plan, steps: Sequence[Step], ids: Ids) -> None:
-        for step in steps:
-            self._keep(plan, step, IdKind.RECORD.parse(ids[step.record]), ids)
+    def _keep_all(self, plan: Plan, steps: Sequence[Step], ids: Ids, *versions: bytes) -> None:
+        """Store the facts of the steps' new versions, and the numbers by which they came."""
+        for step, version in zip(steps, versions, strict=True):
+            self._keep(plan, step, version, ids)
+        self._parts.patient_numbers.keep_delivery(versions, plan.named_by)
 
     async def _take(self, plan: Plan, step: Step, ids: Ids) -> DepositedRecord:
         """Register one new version in a transaction of its own."""
@@ -865,7 +901,7 @@ class Storing:
             _pieces_of(content),
             about,
             remember=partial(self._link_new, plan, step, ids),
-            keep=partial(self._keep, plan, step, ids=ids),
+            keep=partial(self._keep_all, plan, [step], ids),
             gather=self._parts.turns.gather if len(plan.steps) == 1 else None,
         )
         await self._end_denials(about)

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
-from functools import cached_property, partial
+from functools import cached_property, lru_cache, partial
 from hashlib import blake2b
 from itertools import islice
 from secrets import randbits
@@ -33,7 +33,7 @@ from caretrace.protocol.ids import IdKind
 from node.contracts.entries import PEOPLE, RECORDS, Patient, RecordEntry, acts_for, all_names
 from node.contracts.protocol import version_in_force
 from node.contracts.record_state import load_holders, load_kinds, load_versions
-from node.fhir.classification import in_order, security_labels
+from node.fhir.classification import Classification, in_order, security_labels
 from node.fhir.elements import FhirError
 from node.fhir.facts import (
     RECORD_URN,
@@ -390,6 +390,8 @@ def _pointers(facts: Facts) -> list[bytes]:
 
 PLANNED = "#"
 """Begins the id of a record that a request is about to add."""
+DIGESTS_KEPT = 4096
+"""A request needs the digest of each text three times: to pair its resource, to decide about it, and to store it."""
 
 
 class PatientFile:
@@ -405,7 +407,7 @@ class PatientFile:
         self.patient = patient
         self.size_bytes = size_bytes
         self.stored = known.index_of(patient, size_bytes)
-        self.digest = known.data_keys.digest
+        self.digest: Callable[[str], str] = lru_cache(DIGESTS_KEPT)(known.data_keys.digest)
         self._known = known
         self._state = known.ledger.state
         self._planned = FactIndex()
@@ -651,7 +653,8 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
     """One content of a request. ``StatedRecord`` in ``node.api.replies`` explains the sender's statements.
 
     ``resource`` is None if the content is not one. ``pairing`` is None unless the sender has had its file paired.
-    ``warnings`` are what the sender must be told beside the guesses.
+    ``warnings`` are what the sender must be told beside the guesses. If it ``is_unclassified``, the sender has left
+    the classification to the node, which puts it into ``about`` and ``classification`` before it plans.
     """
 
     content: bytes
@@ -666,6 +669,8 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True):
     if_version: int = 0
     links: Mapping[str, str] = MappingProxyType({})
     warnings: tuple[str, ...] = ()
+    is_unclassified: bool = False
+    classification: Classification | None = None
 
 
 @dataclass(slots=True, kw_only=True)
@@ -696,13 +701,14 @@ class Plan:
     """The steps of a request.
 
     ``topics`` are the labels that records must have afterwards. ``together`` are wholes and their parts, which an
-    exclusion of one shuts out together.
+    exclusion of one shuts out together. ``named_by`` are the numbers by which the sender has named the patient.
     """
 
     file: PatientFile
     steps: list[Step] = field(default_factory=list)
     topics: dict[str, Topics] = field(default_factory=dict)
     together: set[tuple[str, str]] = field(default_factory=set)
+    named_by: Sequence[str] = ()
 
     def facts(self, step: Step, ids: Mapping[str, str]) -> Facts:
         """Return the facts to store for a step. ``ids`` has the records that were added for planned ones."""
@@ -996,7 +1002,9 @@ class Planner:
         if decision.answer in CORRECTING and not decision.record.startswith(PLANNED):
             about = self._denied.applied(IdKind.RECORD.parse(decision.record), about)
         if resource is not None:
-            about, found = filed_by(resource, about, self._now_ms, version_in_force(self._known.ledger.state))
+            found = step.delivery.classification
+            if found is None or about != step.delivery.about:
+                about, found = filed_by(resource, about, self._now_ms, version_in_force(self._known.ledger.state))
             about, step.guesses = replace(about, withdraws=decision.answer == "withdrawn"), found.guesses
         if decision.answer == "different" and decision.record:
             about = replace(about, repeats=self._file.ids(decision.record)[-1])

@@ -204,8 +204,9 @@ class Intake:
         """File a parcel. If it is refused, file its halves."""
         erased = await self.lost_erasures(target.patient)
         unknown = {*erased} - {each.record for each in target.copies.entries.values()} if erased else set()
+        wishes = _GO_ON._replace(named_by=target.copies.numbers)
         try:
-            made = await self._filing.deliver([_entry(target, each, erased, unknown) for each in parcel], _GO_ON)
+            made = await self._filing.deliver([_entry(target, each, erased, unknown) for each in parcel], wishes)
         except (FilingError, FhirError, DeliveryError, DepositError, LabelError) as error:
             if isinstance(error, FilingError) and error.obstacle in _TRANSIENT:
                 raise
@@ -217,7 +218,6 @@ class Intake:
             await self._deliver(target, parcel[: len(parcel) // 2], resources, tally)
             await self._deliver(target, parcel[len(parcel) // 2 :], resources, tally)
             return
-        await self._filing.note_delivery(made, target.copies.numbers)
         transactions = {each.deposited.transaction for each in made if each.deposited}
         refusals = {each: await self._refusal(each) for each in transactions if each}
         for resource, filed in zip(parcel, made, strict=True):

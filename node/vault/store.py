@@ -288,6 +288,18 @@ class Store:
         if group.erases:
             self.purge()
 
+    @contextmanager
+    def attempt(self) -> Iterator[None]:
+        """Within ``together``: leave the writes of this context out of the transaction if it raises an error."""
+        group = self._thread.group
+        assert group is not None, "a transaction is open"
+        before = dict(group.changes)
+        try:
+            yield
+        except BaseException:
+            group.changes = before
+            raise
+
     def purge(self) -> None:
         """Overwrite the keys of all removed and replaced rows. This waits while a backup copies the keys."""
         self._repairing(self._purge)

@@ -124,27 +124,27 @@ def _shown(event: Event) -> dict[str, Any]:
 
 def _fields(struct: msgspec.Struct) -> dict[str, Any]:
     shown: dict[str, Any] = {}
-    for field in msgspec.structs.fields(struct):
-        value = getattr(struct, field.name)
-        if field.name == "consent":
+    for name in struct.__struct_fields__:
+        value = getattr(struct, name)
+        if name == "consent":
             consent, ground = show_ground(value)
             shown |= {"consent": consent} | ({"ground": ground} if ground else {})
-        elif field.name in _PEOPLE or field.name in _THINGS:
-            shown[field.name] = show_id(field.name, value)
-        elif field.name.endswith("_ms"):
-            shown[field.name.removesuffix("_ms")] = show_time_ms(value)
-        elif field.name.endswith("_s"):
-            shown[field.name.removesuffix("_s")] = show_time_s(value)
+        elif name in _PEOPLE or name in _THINGS:
+            shown[name] = show_id(name, value)
+        elif name.endswith("_ms"):
+            shown[name.removesuffix("_ms")] = show_time_ms(value)
+        elif name.endswith("_s"):
+            shown[name.removesuffix("_s")] = show_time_s(value)
         elif isinstance(value, bytes):
-            shown[field.name] = value.hex()
-        elif field.name in _LISTED:
-            shown[field.name] = [show_id(_LISTED[field.name], each) for each in value]
-        elif field.name == "officers":
-            shown[field.name] = [key.hex() for key in value]
-        elif field.name in _NESTED:
-            shown[field.name] = [_fields(each) for each in value]
+            shown[name] = value.hex()
+        elif name in _LISTED:
+            shown[name] = [show_id(_LISTED[name], each) for each in value]
+        elif name == "officers":
+            shown[name] = [key.hex() for key in value]
+        elif name in _NESTED:
+            shown[name] = [_fields(each) for each in value]
         else:
-            shown[field.name] = value
+            shown[name] = value
     return shown
 
 

@@ -2,26 +2,34 @@
 
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import pytest
 import trio
 
 from caretrace.keys import encryption
-from caretrace.protocol.access import RequestReads, ServeReads
+from caretrace.protocol.access import RequestReads, ServeAccess
 from caretrace.protocol.consent import Exclude, Grant
 from caretrace.protocol.ids import IdKind
-from caretrace.protocol.transaction import derived_id
+from caretrace.protocol.transaction import Transaction, derived_id
 from node.contracts.entries import ACCESSES, RECORDS
 from node.execution.includable import select
+from node.fhir import classification
+from node.gateway import record as gateway_record
 from node.gateway import token_socket
 from node.logins.confirmations import OwedConfirmations
 from node.logins.messages import READINGS, ReadingRequest, Readings
 from node.member.custodian import PeerUnreachableError, WithheldError
+from node.member.together import all_at_once, both
 from node.people.patient_names import Cause
 from node.records import access as custody
-from node.records import fact_index, filing_plan
+from node.records import fact_index, filing, filing_plan
+from node.records.deposits import About
 from node.records.held_records import transactions_at
+from node.vault.errors import DataKeyDamagedError
+from node.vault.rows import RECORD, kind_of
+from node.vault.store import Store
 from node.vault.vault import row_of
 from tests.support.fhir_gateways import DID, LABORATORY, PIA, Hospital, code_of, gateway_of, observation
 from tests.support.live_node import DirectPeers, LiveChain
@@ -37,6 +45,7 @@ SEARCH = f"/Observation?patient.identifier={DID['value']}"
 def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Counts opened seals, connections, and the requests to nodes and to custodians."""
     counted = Counter[str]()
+    monkeypatch.setattr(custody, "OPENED_EARLY_S", 10 * PATIENCE_S)
 
     def count(owner: object, name: str, label: Callable[..., str]) -> None:
         original = getattr(owner, name)
@@ -393,14 +402,8 @@ async def test_groups_that_a_page_sends_at_once_leave_no_refusal_when_a_consent_
     assert [len(each.arguments.records) for each in calls if each.method.name == "access.request/2"] == [3, 1]
 
 
-@pytest.mark.parametrize(
-    ("chain", "blocks"),
-    [(4, [["access.request/2"], ["access.served/2"]]), (5, [["access.request/2", "access.served/2"]])],
-    indirect=["chain"],
-)
-async def test_a_group_is_served_without_its_damaged_record_and_from_version_5_on_in_one_block(
-    owed, north, south, chain, nodes, blocks
-) -> None:
+@pytest.mark.parametrize("chain", [4, 5], indirect=True)
+async def test_a_group_is_served_without_its_damaged_record(owed, north, south, chain, nodes) -> None:
     names = await file(north, await north.create_patient("N-1"), range(3))
     chain.grant(PIA, OF_SOUTH)
     get, node = await login(south), nodes["north"]
@@ -411,11 +414,11 @@ async def test_a_group_is_served_without_its_damaged_record_and_from_version_5_o
     page = (await get(SEARCH)).json()
 
     assert sorted(each["search"]["mode"] for each in page["entry"]) == ["match", "match", "outcome"]
-    assert blocks_after(chain, height) == blocks
+    assert blocks_after(chain, height) == [["access.request/2"], ["access.served/2"]]
     assert len(transactions_at(chain.kept, chain.kept.head.height)[-1].arguments.accesses) == 2
 
 
-@pytest.mark.parametrize("chain", [5], indirect=True)
+@pytest.mark.parametrize("chain", [4], indirect=True)
 async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_revocation(
     owed, north, south, chain, nodes, monkeypatch
 ) -> None:
@@ -432,7 +435,7 @@ async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_revoc
     assert code_of((await get(SEARCH)).json()) == "consent.denied"
 
 
-@pytest.mark.parametrize("chain", [5], indirect=True)
+@pytest.mark.parametrize("chain", [4], indirect=True)
 async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_freeze(
     owed, north, south, chain, nodes, monkeypatch
 ) -> None:
@@ -451,35 +454,157 @@ async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_freez
     assert '"match"' not in answer
 
 
-@pytest.mark.parametrize("chain", [5], indirect=True)
-async def test_a_primary_puts_a_serving_behind_its_request_and_a_second_one_is_refused(north, chain) -> None:
-    names, ben = await file(north, await north.create_patient("N-1"), range(2)), Actor("ben")
+async def request_of_ben(north: Hospital, chain: LiveChain, count: int) -> Transaction:
+    names, ben = await file(north, await north.create_patient("N-1"), range(count)), Actor("ben")
     chain.enrol(ben)
     chain.grant(PIA, OF_SOUTH)
     records = tuple(IdKind.RECORD.parse(each.rpartition("/")[2]) for each in names)
-    request = chain.sign("access.request/2", RequestReads(records, "TREAT"), [ben], "south")
-    first, second = derived_id(request.id, 0), derived_id(request.id, 1)
-    servings = [
-        chain.sign("access.served/2", ServeReads(each), [service("north")], "north")
-        for each in ((second,), (first, second))
-    ]
-
-    included = select([*servings, request], chain.kept, chain.genesis, chain.time_ms + 1).included
-
-    assert included == (request, *servings)
-    assert [each.code for each in chain.order(*included)] == ["ok", "ok", "access.already_served"]
-    assert ACCESSES.get(chain.kept.state, first).served_height is None
+    return chain.sign("access.request/2", RequestReads(records, "TREAT"), [ben], "south")
 
 
-async def test_a_transaction_of_results_is_written_in_one_transaction_of_the_store(north, nodes) -> None:
-    patient, store = await north.create_patient("N-1"), nodes["north"].store
+async def test_a_primary_puts_a_serving_behind_its_request(north, chain) -> None:
+    request = await request_of_ben(north, chain, 1)
+    serving = chain.sign("access.served", ServeAccess(derived_id(request.id, 0)), [service("north")], "north")
+
+    included = select([serving, request], chain.kept, chain.genesis, chain.time_ms + 1).included
+
+    assert included == (request, serving)
+    assert [each.code for each in chain.order(*included)] == ["ok", "ok"]
+
+
+async def test_a_group_is_opened_while_its_request_waits_and_served_before_its_keys_are_asked_for(
+    north, chain, nodes, counts, monkeypatch
+) -> None:
+    monkeypatch.setattr(custody, "REQUEST_WAIT_S", PATIENCE_S)
+    request, gatekeeper = await request_of_ben(north, chain, 3), nodes["north"].gatekeeper
+    height = chain.kept.head.height
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(gatekeeper.serve_with_request, "south", custody.AnnouncedRead(request.envelope, height))
+        await until(lambda: gatekeeper._opened_early)
+        chain.order(request)
+    announced = blocks_after(chain, height)
+    nodes["north"].store.change({"other-00": b"a write that closes nothing"})
+    counts.clear()
+    (keys,) = await nodes["south"].reader.fetch_keys([derived_id(request.id, n) for n in range(3)], with_contents=True)
+
+    assert announced == blocks_after(chain, height) == [["access.request/2"], ["access.served/2"]]
+    assert (len(keys.reads), counts["seals"]) == (3, 0)
+
+
+async def test_a_group_is_served_once_and_only_for_its_member_after_its_request_is_committed(
+    north, chain, nodes, monkeypatch
+) -> None:
+    monkeypatch.setattr(custody, "REQUEST_WAIT_S", 0)
+    request, height = await request_of_ben(north, chain, 2), chain.kept.head.height
+
+    async def blocks_if_announced_by(member: str) -> int:
+        await nodes["north"].gatekeeper.serve_with_request(member, custody.AnnouncedRead(request.envelope, height))
+        return chain.kept.head.height - height
+
+    assert await blocks_if_announced_by("south") == 0
+    chain.order(request)
+    assert [await blocks_if_announced_by(each) for each in ("east", "south", "south")] == [1, 2, 2]
+
+
+async def test_keys_that_were_sealed_during_a_block_stay_here_if_it_has_a_revocation(north, chain, nodes) -> None:
+    request = await request_of_ben(north, chain, count := custody.GROUPED_READS_MAX + 1)
+    chain.order(request)
+    accesses, chain.is_holding = [derived_id(request.id, n) for n in range(count)], True
+
+    async def serve_and_revoke() -> None:
+        await until(lambda: chain.held)
+        chain.order_held()
+        chain.revoke(PIA, ACCESSES.get(chain.kept.state, accesses[0]).consent)
+
+    (keys,), _ = await both(partial(nodes["south"].reader.fetch_keys, accesses, with_contents=True), serve_and_revoke)
+
+    assert (keys.reads, len(keys.withheld)) == ((), count)
+
+
+@pytest.fixture
+def commits(monkeypatch: pytest.MonkeyPatch) -> list[Counter[str]]:
+    """The kinds of rows in each transaction of a store that has new records."""
+    found, change = list[Counter[str]](), Store._change
+
+    def noting(self: Store, changes: dict[str, bytes | None]) -> None:
+        if RECORD in (kinds := Counter(map(kind_of, changes))):
+            found.append(kinds)
+        change(self, changes)
+
+    monkeypatch.setattr(Store, "_change", noting)
+    return found
+
+
+async def test_records_that_wait_together_share_a_transaction_of_the_store_without_one_that_fails(
+    north, chain, nodes, commits
+) -> None:
+    await north.create_patient("N-1")
+    deposits, waiting, ready = nodes["north"].deposits, [], trio.Event()
+
+    async def gather() -> None:
+        waiting.append(None)
+        if len(waiting) == 3:
+            trio.lowlevel.current_trio_token().run_sync_soon(ready.set)
+        await ready.wait()
+
+    async def take(is_failing: bool) -> str:
+        def keep(_: bytes) -> None:
+            if is_failing:
+                raise DataKeyDamagedError("damaged")
+
+        about = About(patient=PIA.key, categories=("document",))
+        try:
+            made = await deposits.take(filing._pieces_of(b"a letter"), about, keep=keep, gather=gather)
+        except DataKeyDamagedError as error:
+            return str(error)
+        return b"".join(nodes["north"].held.content(made.record, RECORDS.get(chain.kept.state, made.record))).decode()
+
+    results = await all_at_once([partial(take, each) for each in (False, True, False)])
+
+    assert (results, [each[RECORD] for each in commits]) == (["a letter", "damaged", "a letter"], [2])
+
+
+@pytest.mark.parametrize("code", ["Potassium", "HIV 1 RNA", "BRCA1 gene mutation analysis"])
+async def test_a_result_is_classified_once_and_filed_as_if_the_gateway_had_done_it_too(
+    north, nodes, monkeypatch, code
+) -> None:
+    patient, scan, scans = await north.create_patient("N-1"), classification._topics_in, []
+    monkeypatch.setattr(classification, "_topics_in", lambda contents: scans.append(None) or scan(contents))
+
+    async def post(number: int) -> tuple[int, Any]:
+        scans.clear()
+        sent = result(patient, number) | {"code": {"text": code}, "effectiveDateTime": f"2020-01-01T0{number}:00:00Z"}
+        made = await north.ask(LABORATORY, "POST", "/Observation", 201, json=sent)
+        return len(scans), nodes["north"].held.kept(IdKind.RECORD.parse(made["id"])).known
+
+    count, known = await post(1)
+    monkeypatch.setattr(gateway_record, "_node_classifies", lambda *_: False)
+
+    assert (count, await post(2)) == (1, (2, known))
+    assert (bool(known.labels), "genetics" in known.categories) == ("HIV" in code, "gene" in code)
+
+
+async def test_a_content_that_the_node_cannot_read_needs_a_category(north, nodes) -> None:
+    await north.create_patient("N-1")
+    socket, token = token_socket.TokenSocket(nodes["north"].folder / "gateway.sock"), await north.token(LABORATORY)
+    query, picture = {"patient": DID["value"], "category": "auto"}, b"\x89PNG\r\n" + bytes(100)
+
+    answer = await socket.send(token, "POST", "/v1/records", query, picture, "application/octet-stream")
+
+    assert (answer.status, token_socket.refusal(answer).code) == (400, "category.unknown")
+
+
+async def test_a_transaction_of_results_is_written_in_one_transaction_of_the_store(north, nodes, commits) -> None:
+    patient = await north.create_patient("N-1")
     await file(north, patient, range(1))
-    before = store.writes
+    commits.clear()
 
-    await file(north, patient, range(1, 21))
+    records = [IdKind.RECORD.parse(each.rpartition("/")[2]) for each in await file(north, patient, range(1, 21))]
 
-    # The second one notes the number by which the sender has named the patient.
-    assert store.writes - before <= 2
+    # The facts and the name of each, and the number by which the sender has named the patient.
+    assert [(each[RECORD], each["known"]) for each in commits] == [(20, 2 * 20 + 1)]
+    assert [*nodes["north"].patient_numbers.deliveries(records)] == records
 
 
 async def test_a_post_takes_one_request_to_the_node_once_its_patient_was_looked_up(north, counts) -> None:
