@@ -21,7 +21,7 @@ _WHOLE_ID = re.compile(r"(?<![\w/.-])[a-z]-[a-z2-7]{52}(?![\w/-]|\.\w)")
 _TIME = re.compile(
     r"(?<![\w/.-])(?<!--since )\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d)(?![\w/-]|\.\w)"
 )
-_BEFORE_COMMAND = re.compile(r"(?:^ *|(?<=:) |(?<=\brun) )(?=caretrace [a-z](?![^']*(?:[,.] |\.$)))")
+_BEFORE_COMMAND = re.compile(r"(?:^ *|(?<=:) |(?<=\brun) )(?=(?:caretrace|kill|sh) [a-z$/](?![^']*(?:[,.] |\.$)))")
 """Finds a command at the end of a line, but none that a sentence goes on after."""
 _SETTING = re.compile(r'\w+ = ["{\[]')
 _ID_SHOWN = 12
@@ -63,6 +63,8 @@ def fitted(text: str, room: int, hanging: str = "") -> str:
 def _fitted_line(line: str, room: int, hanging: str = "") -> list[str]:
     if not room or len(click.unstyle(line)) <= room or _GAP in line.strip() or _SETTING.match(line):
         return [line]
+    if len(line.split()) <= 2:
+        return [line]  # Such as a mark and a long path.
     # A command stays in one line, so that it can be copied.
     words, *command = _BEFORE_COMMAND.split(line, maxsplit=1)
     indent = _GAP * line.startswith(_GAP) + hanging

@@ -12,17 +12,17 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from caretrace.answers.consent import ReadCheck
-from caretrace.answers.study import ChoiceSecrets, StudyTicket
+from caretrace.answers.study import StudyTicket
 from caretrace.client.errors import CareTraceError, Exit, hint_for
-from caretrace.client.http import Json, as_answer, from_hex, part_of
+from caretrace.client.http import Json, from_hex, part_of
 from caretrace.client.lookup import ask, fetch_state_receipt, find_id, said_long_ago
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, parse_did
+from caretrace.operations.consent import CHECK_READ, Check
 from caretrace.operations.people import OfPerson
-from caretrace.operations.study import RESEARCH, TICKET, OneParticipant
+from caretrace.operations.study import RESEARCH, SECRETS, TICKET, OneParticipant, OneReader
 from caretrace.protocol.codec import Bytes32, DecodeError
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import SEALED_SINCE, ResearchRule, SealedChoice, Ticket
@@ -143,9 +143,8 @@ def _open_choices(session: Session, key: Key, file: "ResearchFile") -> "Choices 
     choices = file.open(keys, chain_id)
     if file.rule is None or (choices is not None and choices.is_complete):
         return choices
-    path = f"/v1/research/{quote(encode_did(file.patient))}/secrets/{quote(encode_did(key.did))}"
     try:
-        found = session.node.get(path, ChoiceSecrets).secrets
+        found = ask(session, SECRETS, OneReader(encode_did(file.patient), encode_did(key.did)))[0].secrets
     except CareTraceError as error:
         if error.code != "research.unreachable":
             raise
@@ -258,8 +257,7 @@ def ticket_to_read(session: Session, key: Key, record: str, study: str) -> Ticke
     """
     if not is_sealing(session):
         return None
-    question = {"requester": encode_did(key.did), "record": record, "study": study}
-    checked = session.node.post("/v1/consents/check", question, ReadCheck)
+    checked, _ = ask(session, CHECK_READ, Check(requester=encode_did(key.did), record=record, study=study))
     if not checked.sealed:
         return None
     try:
@@ -272,9 +270,9 @@ def ticket_to_read(session: Session, key: Key, record: str, study: str) -> Ticke
     return ticket_in(session, key, standing, study, checked.sealed.patient)
 
 
-def decide_check(session: Session, answer: Json, question: dict[str, str]) -> tuple[Json, str]:
-    """Complete a node's answer to ``consent check`` with the wallet's keys. Return it with a note for the user."""
-    checked = as_answer(answer, ReadCheck)
+def decide_check(session: Session, question: Check) -> tuple[Json, str]:
+    """Ask the node for ``consent check``, and complete its answer with the wallet's keys. Also return a note."""
+    checked, answer = ask(session, CHECK_READ, question)
     sealed = checked.sealed
     fields = {name: value for name, value in answer.items() if name != "sealed"}
     if not sealed or sealed.is_decided:
@@ -288,15 +286,15 @@ def decide_check(session: Session, answer: Json, question: dict[str, str]) -> tu
     ), ""
 
 
-def _takes_part(session: Session, patient: str, question: dict[str, str]) -> bool | None:
+def _takes_part(session: Session, patient: str, question: Check) -> bool | None:
     """Find out with the key of the patient, a delegate or the researcher; None if the wallet has none of them."""
-    study = question["study"]
-    if "as" in question:
+    study = question.study
+    if question.asker:
         file, filed = fetch_with_study(session, parse_did(patient), study)
         if file.rule is not None and (view := view_of(session, file, may_ask=True)).is_opened:
             return (part := view.show_part(filed)) is not None and part.takes_part
     for key in session.wallet.keys():  # noqa: SIM118
-        if encode_did(key.did) == question["requester"] and session.caller in (None, question["requester"]):
+        if encode_did(key.did) == question.requester and session.caller in (None, question.requester):
             return ticket_in(session, key, fetch_standing(session, study, patient), study, patient) is not None
     return None
 

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from caretrace.answers.ledger import Matches, StateValue
+from caretrace.answers.ledger import Matches
 from caretrace.answers.members import Member
 from caretrace.answers.people import Person
 from caretrace.answers.status import Status
@@ -19,6 +19,7 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.keyfile import KeyFileMissingError
+from caretrace.operations.ledger import STATE, OneKey
 from caretrace.operations.members import MEMBER, OneMember
 from caretrace.operations.operation import A, Operation, Q
 from caretrace.operations.people import PERSON, PersonQuestion
@@ -135,6 +136,8 @@ def ask(session: Session, operation: Operation[Q, A], question: Q) -> tuple[A, J
     """
     method, _, template = operation.name.partition(" ")
     if method == "POST":
+        if unfilled := _PARAMETER.search(template):
+            raise usage_error(f"{operation.name} needs its {unfilled[1]}", f"add .at({unfilled[1]}=…) to the operation")
         fields = session.node.post(template, question, Json)
     else:
         path, query = _path_and_query(template, question)
@@ -205,7 +208,7 @@ def fetch_state_receipt(session: Session, key: bytes) -> tuple[bytes, StateProve
         CareTraceError: no block is committed yet, or the node gives no proof.
         ReceiptError: the proof does not verify.
     """
-    said = session.node.get(f"/v1/state/{key.hex()}", StateValue, proof="true")
+    said, _ = ask(session, STATE, OneKey(key.hex(), proof=True))
     if said.certificate is None:
         raise CareTraceError("ledger.empty", "the network has not committed a block yet")
     try:

@@ -3,14 +3,17 @@
 import time
 from dataclasses import dataclass
 
-from caretrace.answers.people import PatientLink, PatientLinks
+from caretrace.answers.people import PatientLink
 from caretrace.client.errors import usage_error
 from caretrace.client.http import from_hex
+from caretrace.client.lookup import ask
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.client.writing import Call
 from caretrace.keys.did import encode_did, parse_did
+from caretrace.operations.operation import OfPatient
+from caretrace.operations.people import LINKS
 from caretrace.protocol.people import EnrolPractitioner, PatientRegistered, PractitionerEnrolled, RegisterPatient
 
 
@@ -22,14 +25,14 @@ def linked_dids(session: Session, did: str) -> dict[str, str | None]:
     who, keys = session.caller or did, session.wallet.keys()
     if any(encode_did(key.did) == who for key in keys):
         return {each.link: other if other == each.other else None for each, other in opened_links(session, did, who)}
-    return {each.link: each.other for each in session.node.get("/v1/links", PatientLinks, patient=did).links}
+    return {each.link: each.other for each in ask(session, LINKS, OfPatient(did))[0].links}
 
 
 def opened_links(session: Session, did: str, who: str) -> list[tuple[PatientLink, str | None]]:
     """Return a patient's links, each with the other DID if the key of ``who`` opens it."""
     from caretrace.keys.encryption import read_link
 
-    standing = session.node.get("/v1/links", PatientLinks, patient=did).links
+    standing = ask(session, LINKS, OfPatient(did))[0].links
     secrets = [session.open(session.key(who))["sealing"]] if standing else []
     chain_id, opened = session.genesis.chain_id, []
     for each in standing:

@@ -1,9 +1,13 @@
 """What a client asks a node about consents, care teams, and requests for a consent."""
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import Meta, Struct, field
 
 from caretrace.answers import consent as answers
 from caretrace.operations.operation import OfPatient, Operation, Pages
+
+CHECKED_MAX = 512
 
 
 class OneConsent(Struct, frozen=True):
@@ -32,9 +36,28 @@ class RequestsQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True):
     open: bool = False
 
 
+class Check(Struct, forbid_unknown_fields=True, frozen=True, omit_defaults=True, kw_only=True):
+    """A question for ``consent check``: about a purpose, or about a study.
+
+    If ``as`` is the patient's own DID, the answer explains the decision. With ``records`` instead of ``record``, it
+    names those that would be refused if they were requested together; ``case`` is then an emergency to cite.
+    """
+
+    requester: str
+    record: str = ""
+    records: Annotated[tuple[str, ...], Meta(max_length=CHECKED_MAX)] = ()
+    case: str = ""
+    purpose: str = ""
+    study: str = ""
+    action: str = "read"
+    asker: str = field(default="", name="as")
+
+
 CONSENTS = Operation("GET /v1/consents", OfPatient, answers.ConsentPage, Pages("consents"))
 CONSENT = Operation("GET /v1/consents/{consent}", OneConsent, answers.Consent)
 CARE_TEAMS = Operation("GET /v1/care-teams", OfPatient, answers.CareTeams)
 CARE_TEAM = Operation("GET /v1/care-teams/{team}", OneTeam, answers.CareTeam)
 REQUESTS = Operation("GET /v1/requests", RequestsQuestion, answers.ConsentRequestPage, Pages("requests"))
 REQUEST = Operation("GET /v1/requests/{request}", OneRequest, answers.ConsentRequest)
+CHECK_READ = Operation("POST /v1/consents/check", Check, answers.ReadCheck)
+CHECK_READS = Operation(CHECK_READ.name, Check, answers.ReadsCheck)

@@ -18,5 +18,13 @@ class OneTransaction(Struct, frozen=True):
     tx_id: str
 
 
+class OneKey(Struct, frozen=True, omit_defaults=True):
+    """A key of the state in hexadecimal, and whether to prove its value."""
+
+    key: str
+    proof: bool = False
+
+
 BLOCK = Operation("GET /v1/blocks/{height}", OneBlock, answers.Block)
 TRANSACTION = Operation("GET /v1/transactions/{tx_id}", OneTransaction, answers.Transaction)
+STATE = Operation("GET /v1/state/{key}", OneKey, answers.StateValue)

@@ -9,6 +9,8 @@ from caretrace.answers.closures import UndoneClaim
 from caretrace.operations.operation import NoQuestion, OfPatient, Operation, ShortText
 from caretrace.protocol.people import IdentityEvidence
 
+NameText = Annotated[str, Meta(max_length=401)]
+"""Has room for a given and a family name of 200 characters each."""
 Reason = Annotated[str, Meta(max_length=512, pattern=r"\S")]
 
 
@@ -82,6 +84,30 @@ class Separation(Struct, forbid_unknown_fields=True):
     by: ShortText = ""
 
 
+class TypedName(Struct, forbid_unknown_fields=True, kw_only=True):
+    """What the desk types. ``same_person`` confirms another name or birth date; ``replaces`` is a wrong number."""
+
+    number: ShortText
+    given: NameText = ""
+    family: NameText = ""
+    birth_date: NameText = ""
+    address: NameText = ""
+    patient: ShortText = ""
+    same_person: bool = False
+    replaces: ShortText = ""
+    by: ShortText = ""
+
+
+class NameSearch(Struct, forbid_unknown_fields=True):
+    """What somebody has typed to find a patient."""
+
+    number: NameText = ""
+    name: NameText = ""
+    birth_date: NameText = ""
+    everywhere: bool = False
+    by: ShortText = ""
+
+
 NUMBER_HISTORY = Operation("GET /v1/patient-numbers/moves", OneNumber, answers.NumberHistory)
 MOVE_NUMBERS = Operation("POST /v1/patient-numbers/moves", NumbersToMove, answers.MoveProgress)
 FORGET_NAME = Operation("POST /v1/patient-names/forget", NameToForget, answers.ForgottenName)
@@ -94,3 +120,5 @@ CHANGE_FREEZE = Operation("POST /v1/patient-files/freezes", FreezeChange, answer
 UNDO_CLAIM = Operation("POST /v1/patient-files/wrong-claims", WrongClaim, UndoneClaim)
 OTHER_FILES = Operation("GET /v1/patient-files/other-files", OfPatient, answers.OtherFileList)
 SEPARATE_FILES = Operation("POST /v1/patient-files/separations", Separation, answers.OtherFileList)
+NAME_PATIENT = Operation("POST /v1/patient-names", TypedName, answers.PatientMatch)
+FIND_PATIENTS = Operation("POST /v1/patient-names/find", NameSearch, answers.PatientMatches)

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from caretrace.answers import people as answers
-from caretrace.operations.operation import Operation, Pages
+from caretrace.operations.operation import OfPatient, OneLine, Operation, Pages
 
 
 class OfPerson(Struct, frozen=True):
@@ -25,6 +25,14 @@ class OfMember(Struct, frozen=True, omit_defaults=True):
     member: str | None = None
 
 
+class StaffChange(Struct, forbid_unknown_fields=True, frozen=True, omit_defaults=True):
+    """What changes in a staff list. ``names`` are by DID, and an empty name removes one."""
+
+    hospital: OneLine | None = None
+    contact: OneLine | None = None
+    names: dict[str, OneLine] = {}
+
+
 PERSON = Operation("GET /v1/people/{did}", PersonQuestion, answers.Person)
 PRACTITIONERS = Operation("GET /v1/practitioners", OfMember, answers.PractitionerPage, Pages("practitioners"))
 PATIENTS = Operation("GET /v1/practitioners/{did}/patients", OfPerson, answers.PatientPage, Pages("patients", "after"))
@@ -32,3 +40,5 @@ REPRESENTED = Operation(
     "GET /v1/people/{did}/represented", OfPerson, answers.RepresentedPage, Pages("patients", "after")
 )
 STAFF = Operation("GET /v1/staff", OfMember, answers.StaffNames)
+CHANGE_STAFF = Operation("POST /v1/staff", StaffChange, answers.StaffNames)
+LINKS = Operation("GET /v1/links", OfPatient, answers.PatientLinks)

@@ -45,6 +45,13 @@ class ScannedText(Struct, frozen=True):
     text: str
 
 
+class ImplantSource(Struct, forbid_unknown_fields=True, frozen=True):
+    """The patient whose implants this member wants to follow, and the hospital that implanted them."""
+
+    patient: str
+    hospital: str
+
+
 TRACE = Operation("GET /v1/products/trace", OnePack, answers.PackHistory)
 STOCK = Operation("GET /v1/products/stock", NoQuestion, answers.StockList)
 SHIPMENTS = Operation("GET /v1/products/shipments", NoQuestion, answers.Shipments)
@@ -55,3 +62,4 @@ RIGHTS = Operation("GET /v1/products/rights", NoQuestion, answers.ProductRights)
 IMPLANTS = Operation("GET /v1/products/implants", ImplantsQuestion, answers.ImplantList)
 BARCODE = Operation("GET /v1/products/barcode", ScannedText, answers.Barcode)
 CATALOG = Operation("GET /v1/products/catalog", NoQuestion, answers.Catalog)
+FOLLOW_IMPLANTS = Operation("POST /v1/products/implants", ImplantSource, answers.ImplantList)

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from caretrace.answers import study as answers
-from caretrace.operations.operation import NoQuestion, Operation, Pages
+from caretrace.operations.operation import NoQuestion, OneLine, Operation, Pages
 from caretrace.operations.people import OfPerson
 
 
@@ -20,6 +20,21 @@ class OneParticipant(Struct, frozen=True):
     did: str
 
 
+class StudyDescription(Struct, forbid_unknown_fields=True, frozen=True, omit_defaults=True):
+    """The texts that change in a study's description. An empty one is removed."""
+
+    title: OneLine | None = None
+    summary: OneLine | None = None
+    contact: OneLine | None = None
+
+
+class OneReader(Struct, frozen=True):
+    """The DIDs of a patient, and of somebody who may open their sealed choices."""
+
+    did: str
+    reader: str
+
+
 STUDIES = Operation("GET /v1/studies", NoQuestion, answers.StudyPage, Pages("studies"))
 STUDY = Operation("GET /v1/studies/{study}", OneStudy, answers.Study)
 ETHICS_BOARDS = Operation("GET /v1/ethics-boards", NoQuestion, answers.EthicsBoards)
@@ -28,3 +43,5 @@ RESEARCH = Operation("GET /v1/research/{did}", OfPerson, answers.PatientResearch
 TICKET = Operation("GET /v1/studies/{study}/tickets/{did}", OneParticipant, answers.StudyTicket)
 COHORT = Operation("GET /v1/studies/{study}/cohort", OneStudy, answers.SealedCohort)
 RESULTS = Operation("GET /v1/studies/{study}/results", OneStudy, answers.StudyResultPage, Pages("results"))
+DESCRIBE_STUDY = Operation("POST /v1/studies/{study}/description", StudyDescription, answers.Study)
+SECRETS = Operation("GET /v1/research/{did}/secrets/{reader}", OneReader, answers.ChoiceSecrets)

@@ -204,5 +204,5 @@ def _draft_answer(draft: Draft, place: Path, advice: str) -> Answer:
         f"{place} needs {counted(len(draft.missing), 'more signature')}."
         if draft.missing
         else f"{place} has all signatures.",
-        Mark.GOOD,
+        None if draft.missing else Mark.GOOD,
     )

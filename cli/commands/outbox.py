@@ -12,7 +12,7 @@ from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Wallet
 from cli.command import Answer, Noun
-from cli.layout import table
+from cli.layout import briefly, table
 from cli.options import any_case, keeping, sending_itself
 from cli.summary import counted
 
@@ -76,8 +76,8 @@ def drop(wallet: Wallet, call_id: str) -> Answer:
         until = f", or until {rfc3339(not_after_s * 1000)}" if not_after_s >= time.time() else ""
         text += f"\nIf a node has received it, it may have come into force already{until}."
         text += f" To find out: caretrace ledger tx {kept.id[:16]}"
-    done = Answer(call_fields(wallet, kept) | {"status": "dropped"}, f"dropped: {call}")
-    return done.said("The call is removed from the outbox.", call).followed_by(text)
+    done = Answer(call_fields(wallet, kept) | {"status": "dropped"}, f"dropped: {call}{text}")
+    return done.said("The call is removed from the outbox.", briefly(call), body=briefly(text.strip()))
 
 
 def _find_call(wallet: Wallet, prefix: str) -> KeptCall:

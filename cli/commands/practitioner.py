@@ -8,7 +8,7 @@ from caretrace.client.lookup import ask, find_did
 from caretrace.client.people import enrolment_call
 from caretrace.client.session import Session
 from caretrace.keys.did import encode_did
-from caretrace.operations.people import PATIENTS, PRACTITIONERS, OfMember, OfPerson
+from caretrace.operations.people import PATIENTS, PRACTITIONERS, OfMember, OfPerson, StaffChange
 from caretrace.protocol.codes import ROLES
 from caretrace.protocol.people import (
     PractitionerRevoked,
@@ -48,7 +48,7 @@ def enrol(session: Session, who: str, role: str, from_s: int | None, until_s: in
     call = enrolment_call(session, who, role, from_s, until_s)
     enrolled = write_call(session, call, lambda made: {"practitioner": made.did})
     if name is not None:
-        change_staff(session, names={enrolled.fields["practitioner"]: name})
+        change_staff(session, StaffChange(names={enrolled.fields["practitioner"]: name}))
     return enrolled
 
 

@@ -239,7 +239,8 @@ def _verified(fields: dict[str, Any], note: str = "") -> Answer:
     """Answer with what a valid receipt proves. People need neither its raw bytes nor its size."""
     left_out = ("valid", "file", "bytes", "value", "quorum", "epoch")
     sentence = f"Wrote a valid receipt to {fields['file']}." if "file" in fields else "The receipt is valid."
-    body = facts((name, value) for name, value in fields.items() if name not in left_out)
+    shown = fields | ({"key": _key_words(bytes.fromhex(fields["key"]))} if "key" in fields else {})
+    body = facts((name, value) for name, value in shown.items() if name not in left_out)
     return Answer(fields, facts(fields.items()), note).said(f"{sentence} It proves:", body=body)
 
 
@@ -257,6 +258,12 @@ def _proven(proven: Proven) -> dict[str, Any]:
         **_equivocation(proven),
         **({"not_explained": f"of a newer kind: {', '.join(proven.unknown)}"} if proven.unknown else {}),
     }
+
+
+def _key_words(key: bytes) -> str:
+    """Write a key of the state with the name of its table: ``member/north``."""
+    parts = key.partition(b"/")
+    return "".join(each.decode() if each.isascii() and each.decode().isprintable() else each.hex() for each in parts)
 
 
 def _proven_line(data: bytes, verify: Callable[[bytes], Proven]) -> dict[str, Any]:

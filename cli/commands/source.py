@@ -21,13 +21,14 @@ from caretrace.answers.source import (
     ExportedPatient,
     SourceFile,
     SourceProblem,
-    SourceProblems,
     SourceStatus,
     Withdrawals,
 )
 from caretrace.client.errors import CareTraceError, Exit, usage_error
-from caretrace.client.lookup import find_id
+from caretrace.client.lookup import ask, find_id
 from caretrace.client.session import Session
+from caretrace.operations.operation import NoQuestion, OfPatient
+from caretrace.operations.source import COPIED_FILE, PROBLEMS, SOURCE, ProblemsQuestion
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Noun
 from cli.home import as_owner
@@ -163,7 +164,7 @@ def _ehr_errors(hint: str = _PAGE) -> Iterator[None]:
 @reading
 def status(session: Session) -> Answer:
     """Show whether the node reads the EHR, and how far behind it is. Exits with 1 if the EHR cannot be read."""
-    found = session.node.get("/v1/source", SourceStatus)
+    found, _ = ask(session, SOURCE, NoQuestion())
     waiting = f"{found.waiting}, the oldest for {found.delay_seconds} s" if found.waiting else 0
     pairs = (
         ("EHR", found.fhir or "off: source.fhir is not set"),
@@ -187,7 +188,7 @@ def status(session: Session) -> Answer:
 @reading
 def problems(session: Session, limit: int) -> Answer:
     """List the entries of the EHR that were not filed, and the refused messages, the newest first."""
-    found = session.node.get("/v1/source/problems", SourceProblems, limit=limit)
+    found, _ = ask(session, PROBLEMS, ProblemsQuestion(limit))
     more = [f"{found.count - limit} more; use --limit"] if found.count > limit else []
     return Answer(
         msgspec.to_builtins(found), _listed(found.problems), "\n".join((*_questions(found.problems), *more))
@@ -216,7 +217,7 @@ def pull(session: Session, patient: str, answers: tuple[str, ...], other_person:
         while found.left and not found.failure:
             progress.tell(len(found.left))
             time.sleep(POLL_S)
-            found = session.node.get("/v1/source/files", SourceFile, patient=found.patient)
+            found, _ = ask(session, COPIED_FILE, OfPatient(found.patient))
     if found.failure:
         raise CareTraceError("source.failed", printable(found.failure), hint="the node keeps trying")
     text = f"the file of {printable(found.number)} has {found.copied} entries of the EHR"

@@ -1,16 +1,15 @@
 """``caretrace staff``: the names that patients see for a hospital and its practitioners."""
 
-from typing import Any
 from unicodedata import category
 
 import click
 
 from caretrace.answers.people import StaffNames
 from caretrace.client.errors import usage_error
-from caretrace.client.http import Json, as_answer
+from caretrace.client.http import Json
 from caretrace.client.lookup import ask, find_did
 from caretrace.client.session import Session
-from caretrace.operations.people import STAFF, OfMember
+from caretrace.operations.people import CHANGE_STAFF, STAFF, OfMember, StaffChange
 from cli.command import Answer, Noun
 from cli.layout import facts, table
 from cli.options import any_case, concerned, reading
@@ -35,7 +34,7 @@ def name_staff(session: Session, who: str, name: str) -> Answer:
     The node signs the list and sends it to the nodes of the other members. Everybody who has a key on this network can
     ask for the name that belongs to a practitioner's code.
     """
-    done = change_staff(session, names={find_did(session, who): check_staff_text(name)})
+    done = change_staff(session, StaffChange(names={find_did(session, who): check_staff_text(name)}))
     return done.said(f"Patients now see {who} as {name}." if name.strip() else f"Patients see no name for {who}.")
 
 
@@ -52,7 +51,7 @@ def name_hospital(session: Session, name: str | None, contact: str | None) -> An
         raise usage_error("there is nothing to set", "NAME, --ask TEXT, or both")
     for text in filter(None, (name, contact)):
         check_staff_text(text)
-    return change_staff(session, hospital=name, contact=contact)
+    return change_staff(session, StaffChange(hospital=name, contact=contact))
 
 
 @staff.command("list", example="caretrace staff list --node south\ncaretrace staff list north --node south")
@@ -64,16 +63,16 @@ def list_staff(session: Session, member: str | None) -> Answer:
 
     Without MEMBER it lists those of the node's member.
     """
-    return _staff_answer(session, ask(session, STAFF, OfMember(member))[1])
+    return _staff_answer(session, *ask(session, STAFF, OfMember(member)))
 
 
-def change_staff(session: Session, **changes: Any) -> Answer:
+def change_staff(session: Session, change: StaffChange) -> Answer:
     """Change the staff list of the node's member, and answer with the whole list.
 
     Raises:
         CareTraceError: the node is not reachable, or refused the change.
     """
-    return _staff_answer(session, session.node.post("/v1/staff", changes, Json))
+    return _staff_answer(session, *ask(session, CHANGE_STAFF, change))
 
 
 def check_staff_text(text: str) -> str:
@@ -87,8 +86,7 @@ def check_staff_text(text: str) -> str:
     return text
 
 
-def _staff_answer(session: Session, fields: Json) -> Answer:
-    found = as_answer(fields, StaffNames)
+def _staff_answer(session: Session, found: StaffNames, fields: Json) -> Answer:
     rows = [[name, session.wallet.shown(did)] for did, name in found.names.items()]
     about = facts([("member", found.member), ("hospital", found.hospital), ("contact", found.contact)])
     people = table(["NAME", "PRACTITIONER"], rows, "there are no names yet: caretrace staff name WHO NAME")

@@ -25,7 +25,7 @@ from cli.founding.meeting import Founded
 from cli.founding.newcomer import Newcomer, await_readiness, session_with
 from cli.home import load_genesis
 from cli.questions import say
-from cli.summary import Mark, Summary
+from cli.summary import Mark, Summary, counted
 
 _VOTING_S, _LOOK_S, _MINUTE_S = 45, 0.25, 60
 _PATIENCE_S = 180.0
@@ -44,7 +44,7 @@ def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
         if versions and not reasons and len(founded.voters) >= genesis.validators.quorum:
             has_upgraded = _vote(me, founded.voters, versions)
     state = "is not ready yet" if reasons else "is ready" if starts else "can start"
-    sentence = f"{me.card.name} has founded the network with {len(body.members) - 1} others, and {state}."
+    sentence = f"{me.card.name} has founded the network with {counted(len(body.members) - 1, 'other')}, and {state}."
     lines = [f"{reason}: caretrace doctor" for reason in reasons]
     if has_upgraded:
         lines.append(f"The network follows protocol version {RELEASED}.")

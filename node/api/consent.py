@@ -4,7 +4,6 @@ from functools import partial
 from itertools import islice
 from typing import Annotated
 
-import msgspec
 from fastapi import Path, Query, Request
 from msgspec import UNSET
 
@@ -28,6 +27,7 @@ from caretrace.answers.consent import (
 )
 from caretrace.keys.did import parse_did
 from caretrace.operations import consent as operations
+from caretrace.operations.consent import Check
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.ids import IdKind, consent_or_exclusion
@@ -98,25 +98,7 @@ from node.views.rendering import LIST_LENGTH_MAX, PAGE_LENGTH_MAX
 # --- Consents and care teams ------------------------------------------------------------------------------------------
 
 TRIED_PER_TURN = 20
-CHECKED_MAX = 512
 _DRAFTED = {kind: METHODS[f"consent.{kind}"].form for kind in ("grant", "exclude")}
-
-
-class Check(msgspec.Struct, forbid_unknown_fields=True, frozen=True, kw_only=True):
-    """A question for ``consent check``: about a purpose, or about a study.
-
-    If ``as`` is the patient's own DID, the answer explains the decision. With ``records`` instead of ``record``, it
-    names those that would be refused if they were requested together; ``case`` is then an emergency to cite.
-    """
-
-    requester: str
-    record: str = ""
-    records: Annotated[tuple[str, ...], msgspec.Meta(max_length=CHECKED_MAX)] = ()
-    case: str = ""
-    purpose: str = ""
-    study: str = ""
-    action: str = "read"
-    asker: str = msgspec.field(default="", name="as")
 
 
 class Consents:
@@ -197,7 +179,7 @@ class Consents:
         return found(show_care_team(self._ledger.state, raw), "care team", "team.not_found")
 
     @route(
-        "POST /v1/consents/check",
+        operations.CHECK_READ.name,
         reveals=Reveals.CONSENTS,
         people=rights.askers_of_check,
         with_login="any app",

@@ -395,7 +395,7 @@ class Lookups:
         ]
         return shown
 
-    @route("GET /v1/state/{key}", reveals=Reveals.TRANSACTIONS, people=rights.provers_of_entry, view=WHOLE_LEDGER)
+    @route(operations.STATE.name, reveals=Reveals.TRANSACTIONS, people=rights.provers_of_entry, view=WHOLE_LEDGER)
     async def state(
         self, request: Request, key: Annotated[str, Path(max_length=KEY_HEX_MAX)], proof: bool = False
     ) -> answers.StateValue:

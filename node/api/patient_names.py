@@ -29,7 +29,7 @@ from caretrace.answers.patient_names import (
 from caretrace.keys.did import encode_did
 from caretrace.operations import patient_names as operations
 from caretrace.operations.operation import ShortText
-from caretrace.operations.patient_names import NameToForget, NumbersToMove
+from caretrace.operations.patient_names import NameSearch, NameToForget, NumbersToMove, TypedName
 from node.access_log.days import day_of, zone_name, zone_of
 from node.api import rights
 from node.api.record import RECORDS_MAX, custody_problems
@@ -60,7 +60,6 @@ from node.people.patient_names import (
     NamedPatient,
     SearchError,
     SearchNote,
-    Text,
     is_clinician,
 )
 from node.people.protections import marks_of_delivery
@@ -258,30 +257,6 @@ NOTES_MAX = 10_000
 _DAYS_SHOWN = 30
 
 
-class TypedName(msgspec.Struct, forbid_unknown_fields=True, kw_only=True):
-    """What the desk types. ``same_person`` confirms another name or birth date; ``replaces`` is a wrong number."""
-
-    number: ShortText
-    given: Text = ""
-    family: Text = ""
-    birth_date: Text = ""
-    address: Text = ""
-    patient: ShortText = ""
-    same_person: bool = False
-    replaces: ShortText = ""
-    by: ShortText = ""
-
-
-class NameSearch(msgspec.Struct, forbid_unknown_fields=True):
-    """What somebody has typed to find a patient."""
-
-    number: Text = ""
-    name: Text = ""
-    birth_date: Text = ""
-    everywhere: bool = False
-    by: ShortText = ""
-
-
 class PatientsToName(msgspec.Struct, forbid_unknown_fields=True):
     """The DIDs of the patients whose names somebody wants. ``details`` adds sex, hospital number and death."""
 
@@ -304,7 +279,7 @@ class PatientNameRoutes:
         self._numbers = services.patient_numbers
         self._stating = trio.Lock()
 
-    @route("POST /v1/patient-names", reveals=Reveals.IDENTITY, offices=[DESK], body=JSON.of(TypedName))
+    @route(operations.NAME_PATIENT.name, reveals=Reveals.IDENTITY, offices=[DESK], body=JSON.of(TypedName))
     async def state(self, request: Request) -> PatientMatch:
         """Store a name, a birth date and an address under the hospital's number. ``patient`` links it to a DID."""
         stated, names = await read_body(request, TypedName), self._search.names
@@ -403,7 +378,7 @@ class PatientNameRoutes:
         return any(self._numbers.digests([number]) & each for each in self._numbers.deliveries(records).values())
 
     @route(
-        "POST /v1/patient-names/find",
+        operations.FIND_PATIENTS.name,
         reveals=Reveals.IDENTITY,
         people=rights.practitioners,
         with_login="any app",

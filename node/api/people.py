@@ -19,6 +19,8 @@ from caretrace.answers import people as answers
 from caretrace.answers.ledger import MemberSignature
 from caretrace.keys.did import encode_did
 from caretrace.operations import people as operations
+from caretrace.operations.operation import OneLine
+from caretrace.operations.people import StaffChange
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.declaring import StateReader
 from caretrace.protocol.people import AppointGuardian, FinishRecovery
@@ -61,7 +63,7 @@ from node.people import patient_names
 from node.people.devices import device_of
 from node.people.key_boxes import BoxUse, KeptBoxes, KeyBoxError
 from node.people.patient_names import OpenedLink
-from node.people.staff import StaffError, StaffList, Text, find_by_name, has_words
+from node.people.staff import StaffError, StaffList, find_by_name, has_words
 from node.people.unclaimed import NOT_CHECKED
 from node.views.people import (
     list_practitioners,
@@ -83,7 +85,7 @@ After = Annotated[str, Query(max_length=64, description="the value next of the p
 class PhysicianSearch(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
     """Whole words of a physician's name, in any order and letter case. Titles and accents do not count."""
 
-    name: Text
+    name: OneLine
 
 
 class People:
@@ -234,7 +236,7 @@ class People:
             raise not_found("person", "identity.unknown")
         return speaker
 
-    @route("GET /v1/links", reveals=Reveals.REGISTRATION, people=rights.patient_or_readers)
+    @route(operations.LINKS.name, reveals=Reveals.REGISTRATION, people=rights.patient_or_readers)
     async def links(self, patient: PatientDid) -> answers.PatientLinks:
         """A patient's links as they are sealed; ``other`` is the other DID, if the patient has told this member."""
         found = [
@@ -444,14 +446,6 @@ def _show_boxes(kept: KeptBoxes) -> answers.KeyBackups:
 # --- Staff lists ------------------------------------------------------------------------------------------------------
 
 
-class StaffChange(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
-    """What changes in a staff list. ``names`` are by DID, and an empty name removes one."""
-
-    hospital: Text | None = None
-    contact: Text | None = None
-    names: dict[str, Text] = {}
-
-
 class StaffLists:
     """The routes about staff lists: the names that each member gives its own people in trails."""
 
@@ -477,7 +471,7 @@ class StaffLists:
         return shown
 
     @route(
-        "POST /v1/staff",
+        operations.CHANGE_STAFF.name,
         reveals=Reveals.STAFF,
         view=filtered("member", is_own_by_default=True),
         body=JSON.of(StaffChange),

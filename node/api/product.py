@@ -40,6 +40,7 @@ from caretrace.answers.product import (
     SubmittedActs,
 )
 from caretrace.operations import product as operations
+from caretrace.operations.product import ImplantSource
 from caretrace.protocol import gs1
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.product import lot_id
@@ -330,13 +331,6 @@ def _is_insider(request: Request) -> bool:
 OptionalDid = Annotated[str | None, Query(alias="patient", max_length=64, description="the patient's DID")]
 
 
-class ImplantSource(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
-    """The patient whose implants this member wants to follow, and the hospital that implanted them."""
-
-    patient: str
-    hospital: str
-
-
 class Implants:
     """The routes about implants. Implanting a device is one of the product acts."""
 
@@ -351,7 +345,7 @@ class Implants:
         named = None if patient is None else person(patient, "patient")
         return ImplantList(implants=await self._lines(named, recalled=recalled))
 
-    @route("POST /v1/products/implants", reveals=Reveals.RECORDS, body=JSON.of(ImplantSource))
+    @route(operations.FOLLOW_IMPLANTS.name, reveals=Reveals.RECORDS, body=JSON.of(ImplantSource))
     async def follow(self, request: Request) -> ImplantList:
         """Fetch a patient's implants from the hospital that implanted them, so that this member sees recalls too.
 

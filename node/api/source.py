@@ -17,6 +17,7 @@ from caretrace.answers.source import (
     Withdrawals,
 )
 from caretrace.keys.did import encode_did
+from caretrace.operations import source as operations
 from caretrace.operations.operation import ShortText
 from caretrace.protocol.ids import IdKind
 from node.api.ledger import all_refused
@@ -78,7 +79,7 @@ class SourceRoutes:
         """Use a node's source."""
         self._services, self._source = services, services.source
 
-    @route("GET /v1/source", reveals=Reveals.NOTHING)
+    @route(operations.SOURCE.name, reveals=Reveals.NOTHING)
     async def source(self) -> SourceStatus:
         """Whether the node can read the EHR, and how far behind it is."""
         source = self._source
@@ -96,13 +97,13 @@ class SourceRoutes:
             problems=figures.problems,
         )
 
-    @route("GET /v1/source/problems", reveals=Reveals.IDENTITY)
+    @route(operations.PROBLEMS.name, reveals=Reveals.IDENTITY)
     async def source_problems(self, limit: Annotated[int, Query(ge=1, le=10_000)] = 200) -> SourceProblems:
         """The entries of the EHR that were not filed, and the messages that were refused, the newest first."""
         found = await self._source.problems()
         return SourceProblems(problems=[await self._shown(*each) for each in found[:limit]], count=len(found))
 
-    @route("GET /v1/source/files", reveals=Reveals.IDENTITY)
+    @route(operations.COPIED_FILE.name, reveals=Reveals.IDENTITY)
     async def source_file(self, patient: Who) -> SourceFile:
         """How far a patient's file is copied."""
         return await self._file(await self._patient(patient))

@@ -11,6 +11,7 @@ from typing import Annotated
 import msgspec
 from msgspec.structs import replace
 
+from caretrace.operations.patient_names import NameText
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
 from node.contracts.entries import PEOPLE, Patient, acts_for
 from node.contracts.signers import acting_name, is_unclaimed
@@ -21,7 +22,7 @@ from node.member.peer_service import PeerService
 from node.member.threads import in_thread
 from node.network.peers import NO_SUCH_SERVICE
 from node.people.other_files import FileRelations, OpenSearch, OtherFiles
-from node.people.patient_names import FOUND_MAX, REQUEST_TIMEOUT_S, Match, PatientSearch, Query, Text, is_clinician
+from node.people.patient_names import FOUND_MAX, REQUEST_TIMEOUT_S, Match, PatientSearch, Query, is_clinician
 from node.vault.errors import VaultError
 
 log = logging.getLogger("caretrace.custody")
@@ -33,8 +34,8 @@ class NamesakeRequest(Value, frozen=True):
     practitioner: Bytes32
     file: Bytes32
     height: Uint
-    name: Text
-    birth_date: Text
+    name: NameText
+    birth_date: NameText
 
 
 class NamesakeAnswer(Value, frozen=True):

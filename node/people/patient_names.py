@@ -28,6 +28,7 @@ from msgspec.structs import replace
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import SealError, open_at_rest, read_link, seal_at_rest
 from caretrace.keys.private_file import sync_folder
+from caretrace.operations.patient_names import NameText
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.declaring import StateReader
 from node.contracts.emergency import CASES, EmergencyEntry, permits
@@ -37,7 +38,6 @@ from node.contracts.signers import load_signing_keys, validity
 from node.contracts.treatment import TREATING
 from node.fhir.people import (
     SEXES,
-    TEXT_MAX,
     Demographics,
     Traits,
     birth_dates,
@@ -892,7 +892,6 @@ NUMBERS_PER_HOUR = 120
 _HOUR_MS = 3_600_000
 _FOUND_FOR_MS = 12 * _HOUR_MS
 
-Text = Annotated[str, msgspec.Meta(max_length=2 * TEXT_MAX + 1)]
 Treats = Callable[[StateReader, bytes, Practitioner, bytes, int], bool]
 """Tells whether a practitioner treats a patient at a time."""
 
@@ -900,9 +899,9 @@ Treats = Callable[[StateReader, bytes, Practitioner, bytes, int], bool]
 class Query(Value, frozen=True):
     """What somebody has typed: a number, or a name and a birth date."""
 
-    number: Text = ""
-    name: Text = ""
-    birth_date: Text = ""
+    number: NameText = ""
+    name: NameText = ""
+    birth_date: NameText = ""
 
 
 class Match(msgspec.Struct, frozen=True, kw_only=True):
@@ -942,22 +941,22 @@ class _Request(Value, frozen=True):
 
     practitioner: Bytes32
     height: Uint
-    name: Text
-    birth_date: Text
+    name: NameText
+    birth_date: NameText
     patients: Annotated[tuple[Bytes32, ...], msgspec.Meta(max_length=PATIENTS_MAX)]
 
 
-_Named = tuple[Bytes32, Text, Text, bool]
+_Named = tuple[Bytes32, NameText, NameText, bool]
 _Answer = Annotated[tuple[_Named, ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
 NAMES_SERVICE: PeerService[_Request, _Answer] = PeerService(
     "custody.names", Form(_Request, 8192), Form(_Answer, PATIENTS_MAX * 2048), REQUEST_TIMEOUT_S, lambda _: None
 )
-_Details = Annotated[tuple[tuple[Bytes32, Text, Text], ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
+_Details = Annotated[tuple[tuple[Bytes32, NameText, NameText], ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
 """The DID, sex and hospital number of each patient."""
 DETAILS_SERVICE: PeerService[_Request, _Details] = PeerService(
     "custody.details", Form(_Request, 8192), Form(_Details, PATIENTS_MAX * 2048), REQUEST_TIMEOUT_S, lambda _: None
 )
-_Deaths = Annotated[tuple[tuple[Bytes32, Text], ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
+_Deaths = Annotated[tuple[tuple[Bytes32, NameText], ...], msgspec.Meta(max_length=PATIENTS_MAX)] | None
 """The DID of each patient who has died, and the day if it is known."""
 DEATHS_SERVICE: PeerService[_Request, _Deaths] = PeerService(
     "custody.deaths", Form(_Request, 8192), Form(_Deaths, PATIENTS_MAX * 1024), REQUEST_TIMEOUT_S, lambda _: None

@@ -10,11 +10,11 @@ import logging
 from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from hashlib import sha256
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
-import msgspec
 import trio
 
+from caretrace.operations.operation import OneLine
 from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode
 from caretrace.protocol.signatures import SignatureError, sign, verify_signature
 from node.contracts.entries import MEMBER_NAMES, MEMBERS, PEOPLE, STUDIES, Practitioner, acts_for, present_name
@@ -32,7 +32,6 @@ RETRY_S = 60.0
 STUDY_TEXTS = ("title", "summary", "contact")
 
 # Attack: a name with control characters changes what a terminal shows.
-Text = Annotated[str, msgspec.Meta(pattern=r"\A[^\x00-\x1f\x7f-\x9f\u2028\u2029]{0,200}\Z")]
 
 log = logging.getLogger("caretrace.custody")
 
@@ -43,9 +42,9 @@ class StaffList(Value, frozen=True):
     chain_id: Bytes32
     member: MemberName
     time_ms: Uint
-    hospital: Text
-    contact: Text
-    names: tuple[tuple[Bytes32, Text], ...]
+    hospital: OneLine
+    contact: OneLine
+    names: tuple[tuple[Bytes32, OneLine], ...]
 
 
 class _SignedList(Value, frozen=True):

@@ -274,11 +274,14 @@ def check(
     """
     if (code is None) is (study_id is None):
         raise usage_error("name a purpose or a study", "--purpose CODE, or --study STUDY")
-    question = {"requester": find_did(session, requester), "record": find_id(session, IdKind.RECORD, record)}
-    question |= {"purpose": purpose(code)} if code else {"study": find_id(session, IdKind.STUDY, study_id or "")}
-    if who:
-        question["as"] = find_did(session, who)
-    fields, note = decide_check(session, session.node.post("/v1/consents/check", question, Json), question)
+    question = operations.Check(
+        requester=find_did(session, requester),
+        record=find_id(session, IdKind.RECORD, record),
+        purpose=purpose(code) if code else "",
+        study="" if code else find_id(session, IdKind.STUDY, study_id or ""),
+        asker=find_did(session, who) if who else "",
+    )
+    fields, note = decide_check(session, question)
     decided = as_answer(fields, answers.ReadCheck)
     text = {name: value for name, value in fields.items() if name != "may_refuse"}
     if who and decided.code == "consent.denied":
@@ -287,12 +290,10 @@ def check(
     def summary() -> Summary:
         is_permitted = decided.decision == "permit"
         reader, why = (
-            session.wallet.shown(question["requester"]),
-            PURPOSES.get(question.get("purpose", ""), "the study"),
+            session.wallet.shown(question.requester),
+            PURPOSES.get(question.purpose, "the study"),
         )
-        sentence = (
-            f"{reader} {'could' if is_permitted else 'could not'} read {short(question['record'])} for {why} now."
-        )
+        sentence = f"{reader} {'could' if is_permitted else 'could not'} read {short(question.record)} for {why} now."
         about = {"why": decided.because or decided.message, "ground": decided.ground, "try": text.get("hint")}
         body = facts((name, value or None) for name, value in about.items())
         return Summary(sentence, [] if is_permitted else [decided.code], body, Mark.GOOD if is_permitted else Mark.BAD)

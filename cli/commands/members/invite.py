@@ -7,14 +7,14 @@ from pathlib import Path
 import click
 import msgspec
 
-from caretrace.answers.ledger import StateValue
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import from_hex
-from caretrace.client.lookup import current_members
+from caretrace.client.lookup import ask, current_members
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from caretrace.keys.private_file import write_private
+from caretrace.operations.ledger import STATE, OneKey
 from caretrace.protocol.block import (
     CERTIFICATE,
     HEADER,
@@ -107,7 +107,7 @@ def _call(session: Session, invitation: Invitation, out: Path | None) -> Answer:
 def _invite_for(session: Session, keys: KeyFile, name: str) -> Invite:
     contacts = [Contact(each.name, from_hex(each.node_key), tuple(each.addresses)) for each in current_members(session)]
     # The proof of any key contains the newest certified block, so any key will do.
-    head = session.node.get("/v1/state/00", StateValue, proof="true")
+    head, _ = ask(session, STATE, OneKey("00", proof=True))
     if not (head.header and head.result and head.certificate):
         raise CareTraceError("invite.too_early", "the network has not committed a block yet", hint="try again later")
     made = Invite(

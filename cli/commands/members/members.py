@@ -229,7 +229,7 @@ def proposals(session: Session, only_open: bool, limit: int) -> Answer:
         _PROPOSAL_COLUMNS,
         [_proposal_row(session, each) for each, _ in found],
         "nothing is proposed",
-        minor=("BY", "UNTIL"),
+        minor=("BY",),
     )
     return Answer({"proposals": [fields for _, fields in found]}, text, note).listing(
         found, f"Found {counted(len(found), 'proposal')}. Open: {sum(_is_open(each) for each, _ in found) or 'none'}."

@@ -16,16 +16,16 @@ import click
 import msgspec
 from msgspec.structs import replace
 
-from caretrace.answers.ledger import StateValue
 from caretrace.answers.status import Status
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Node, from_hex
 from caretrace.client.locator import Locator
-from caretrace.client.lookup import member_named, status_of
+from caretrace.client.lookup import ask, member_named, status_of
 from caretrace.client.session import Session
 from caretrace.client.wallet import organisation_key
 from caretrace.keys.keyfile import KeyFileMissingError, load_key_file
 from caretrace.keys.private_file import write_private
+from caretrace.operations.ledger import STATE, OneKey
 from caretrace.protocol.block import CERTIFICATE, HEADER, RESULT, Validator, ValidatorSet
 from caretrace.protocol.epochs import (
     EPOCHS_BYTES_MAX,
@@ -526,7 +526,7 @@ def draft(
     first.
     """
     genesis, epochs = session.genesis, session.epochs
-    head = session.node.get("/v1/state/00", StateValue, proof="true")
+    head, _ = ask(session, STATE, OneKey("00", proof=True))
     if not (head.header and head.result and head.certificate):
         detail = "the network has no certified block yet, so there is nothing to recover"
         raise CareTraceError("recovery.too_early", detail, hint="found the network again: caretrace found CARD...")

@@ -4,7 +4,6 @@ import shlex
 
 import click
 
-from caretrace.answers.consent import ReadsCheck
 from caretrace.answers.record import Record
 from caretrace.client.errors import usage_error
 from caretrace.client.http import as_answer
@@ -15,7 +14,7 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.client.writing import commit_each
 from caretrace.keys.did import encode_did
-from caretrace.operations.consent import CONSENTS
+from caretrace.operations.consent import CHECK_READS, CONSENTS, Check
 from caretrace.operations.operation import OfPatient
 from caretrace.protocol.consent import CLOSING, Exclude, ExclusionSet
 from caretrace.protocol.ids import IdKind
@@ -92,8 +91,8 @@ def _unerased(session: Session, patient: str) -> list[str]:
 
 
 def _closed_to(session: Session, key: Key, records: list[str]) -> set[str]:
-    question = {"requester": encode_did(key.did), "purpose": "FAMRQT", "records": records}
-    refused = session.node.post("/v1/consents/check", question, ReadsCheck).refused
+    question = Check(requester=encode_did(key.did), purpose="FAMRQT", records=tuple(records))
+    refused = ask(session, CHECK_READS, question)[0].refused
     return {each.record for each in refused if each.code == "consent.denied"}
 
 

@@ -14,8 +14,6 @@ from caretrace.answers.access_log import ForgottenIds
 from caretrace.answers.patient_names import (
     ForgottenName,
     NumberComparison,
-    PatientMatch,
-    PatientMatches,
     PatientSearchNotes,
 )
 from caretrace.client.errors import CareTraceError, Exit
@@ -25,13 +23,17 @@ from caretrace.client.session import Session
 from caretrace.keys.did import is_did
 from caretrace.operations.operation import OfPatient
 from caretrace.operations.patient_names import (
+    FIND_PATIENTS,
     FORGET_NAME,
     MOVE_NUMBERS,
+    NAME_PATIENT,
     NUMBER_HISTORY,
     OTHER_FILES,
+    NameSearch,
     NameToForget,
     NumbersToMove,
     OneNumber,
+    TypedName,
 )
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Verb
@@ -46,7 +48,6 @@ from node.fhir.elements import URI_SYSTEM
 # --- Names ------------------------------------------------------------------------------------------------------------
 
 
-_NAMES = "/v1/patient-names"
 _DAY = click.DateTime(["%Y-%m-%d", "%d.%m.%Y"])
 
 
@@ -79,15 +80,23 @@ def name(
 
     The patient needs no key for this. What you leave out stays as it is. Imports and the gateway store names too.
     """
-    stated = {"number": number, "given": given, "family": family, "birth_date": born, "address": address}
-    more = {"patient": find_did(session, who) if who else "", "same_person": confirm, "replaces": replaces}
+    typed = TypedName(
+        number=number,
+        given=given,
+        family=family,
+        birth_date=born,
+        address=address,
+        patient=find_did(session, who) if who else "",
+        same_person=confirm,
+        replaces=replaces,
+        by=user_name(),
+    )
     try:
-        stored = session.node.post(_NAMES, stated | more | {"by": user_name()}, Json)
+        found, stored = ask(session, NAME_PATIENT, typed)
     except CareTraceError as error:
         if error.code == "patient.unconfirmed":
             error.hint = "check who the patient is; if it is the same person, add --confirm"
         raise
-    found = as_answer(stored, PatientMatch)
     about = {"birth_date": found.birth_date, "address": found.address, "number": found.number, "patient": found.patient}
     return Answer(stored, facts([("name", found.name), *about.items()])).summarised(
         lambda: Summary(f"This node knows the patient as {found.name or found.number}.", body=facts(about.items()))
@@ -110,8 +119,8 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
     """
     text = " ".join(words)
     is_number = "|" in text or any(each.isdigit() for each in text)
-    search = {"number": text if is_number else "", "name": text if born or not is_number else "", "birth_date": born}
-    found = session.node.post(f"{_NAMES}/find", search | {"by": user_name(), "everywhere": everywhere}, PatientMatches)
+    search = NameSearch(text if is_number else "", text if born or not is_number else "", born, everywhere, user_name())
+    found, _ = ask(session, FIND_PATIENTS, search)
     columns = ["NAME", "BORN", "NUMBER", "DID", "EXACT", *["HOSPITAL"] * everywhere]
     rows = [
         [each.name, each.birth_date, each.number, each.patient, each.exact, *[each.member] * everywhere]
@@ -189,7 +198,7 @@ def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool
 def searches(session: Session, number: str | None, first: datetime | None, last: datetime | None) -> Answer:
     """List who has searched for which patients, the newest first. Other hospitals' searches here are included."""
     days = {"from": first and first.date().isoformat(), "to": last and last.date().isoformat()}
-    found = session.node.get(f"{_NAMES}/searches", PatientSearchNotes, number=number, **days)
+    found = session.node.get("/v1/patient-names/searches", PatientSearchNotes, number=number, **days)
     rows = [
         [
             local_time(each.time, hospital_zone(session)),

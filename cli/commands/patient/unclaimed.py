@@ -10,7 +10,7 @@ from typing import Any, TypeVar, get_args
 import click
 
 from caretrace.answers.ledger import MemberSignature
-from caretrace.answers.patient_names import FileRegistration, PatientFile, PatientMatches
+from caretrace.answers.patient_names import FileRegistration, PatientFile
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
 from caretrace.client.http import Json, as_answer, from_hex
 from caretrace.client.lookup import ask, find_did, member_named, person_of
@@ -21,10 +21,12 @@ from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.operations.patient_names import (
     CHANGE_OBJECTION,
+    FIND_PATIENTS,
     NOTE_CHECK,
     OBJECTIONS,
     PATIENT_FILE,
     CheckedIdentity,
+    NameSearch,
     ObjectionChange,
 )
 from caretrace.protocol.people import FinishRecovery, IdentityEvidence
@@ -112,8 +114,7 @@ def checking(*, required: bool) -> Callable[[F], F]:
 def find_file(session: Session, typed: str) -> PatientFile:
     """Return the file of a patient who is given by DID, or by the hospital's number."""
     if not is_did(typed):
-        search = {"number": typed, "by": user_name()}
-        found = session.node.post("/v1/patient-names/find", search, PatientMatches).patients
+        found = ask(session, FIND_PATIENTS, NameSearch(typed, by=user_name()))[0].patients
         dids = [each.patient for each in found if each.patient]
         if len(dids) != 1:
             detail = f"{len(dids) or 'no'} registered patients have the number {typed}"

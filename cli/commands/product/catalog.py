@@ -198,5 +198,5 @@ def names(session: Session) -> Answer:
     catalog, fields = ask(session, CATALOG, NoQuestion())
     rows = [[each.gtin, each.name, each.strength] for each in catalog.products]
     return Answer(fields, table(("GTIN", "NAME", "STRENGTH"), rows, "no products have a name")).listing(
-        rows, f"This node knows the names of {counted(len(rows), 'product')}."
+        rows, f"This node has a name for {counted(len(rows), 'product')}."
     )

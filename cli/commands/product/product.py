@@ -826,7 +826,7 @@ def implants(session: Session, who: str | None, recalled: bool) -> Answer:
     """
     patient = None if who is None else find_did(session, who)
     question = operations.ImplantsQuestion(patient=patient, recalled=recalled)
-    return _implants_answer(session, ask(session, operations.IMPLANTS, question)[1])
+    return _implants_answer(session, *ask(session, operations.IMPLANTS, question))
 
 
 @product.command("follow", example="caretrace product follow --patient pia --from hospital --node clinic")
@@ -851,12 +851,11 @@ def follow(session: Session, who: str, hospital: str) -> Answer:
 
     The patient has to permit it first: consent grant --to MEMBER --action share --purpose PATSFTY.
     """
-    wish = {"patient": find_did(session, who), "hospital": hospital}
-    return _implants_answer(session, session.node.post("/v1/products/implants", wish, Json))
+    source = operations.ImplantSource(find_did(session, who), hospital)
+    return _implants_answer(session, *ask(session, operations.FOLLOW_IMPLANTS, source))
 
 
-def _implants_answer(session: Session, fields: Json) -> Answer:
-    found = as_answer(fields, answers.ImplantList)
+def _implants_answer(session: Session, found: answers.ImplantList, fields: Json) -> Answer:
     rows = [
         [
             session.wallet.shown(each.patient) if each.patient else None,
@@ -871,7 +870,9 @@ def _implants_answer(session: Session, fields: Json) -> Answer:
     ]
     text = table(["PATIENT", "GTIN", "LOT", "SERIAL", "HOSPITAL", "IMPLANTED", "RECALLED"], rows, "no implants")
     recalled = sum(bool(each.recalled or each.possibly) for each in found.implants)
-    sentence = f"Found {counted(len(rows), 'implant')}. Recalled or possibly recalled: {recalled or 'none'}."
+    sentence = f"Found {counted(len(rows), 'implant')}." + f" Recalled or possibly recalled: {recalled}." * bool(
+        recalled
+    )
     shown = Answer(fields, text, _NO_NOTES if found.complete is False else "")
     return shown.listing(rows, sentence, Mark.BAD if recalled else None)
 
@@ -945,11 +946,9 @@ def _goods(
     kind, numbers = f"{gtin} (lot {lot})" if lot else gtin, [serial] if serial else serials
     if len(numbers) == 1:
         return f"pack {numbers[0]} of {kind}"
-    return (
-        f"all packs of {kind}"
-        if act == "recall" and not numbers
-        else f"{counted(len(numbers) or quantity, 'pack')} of {kind}"
-    )
+    if act == "recall" and not numbers:
+        return f"lot {lot} of {gtin}"
+    return f"{counted(len(numbers) or quantity, 'pack')} of {kind}"
 
 
 # --- Statements -------------------------------------------------------------------------------------------------------
@@ -1036,7 +1035,7 @@ def statement(session: Session, pack: One, addresses: tuple[str, ...], **product
     missing = [option for name, option in _NOT_ON_LEDGER.items() if product[name] is None]
     note = f"the law also requires details that the ledger does not have: {', '.join(missing)}" if missing else ""
     return Answer(fields, _statement_text(information, changed), note).headed(
-        f"Pack {shown.serial} of {shown.gtin} has changed hands {counted(len(changed), 'time')}."
+        f"Pack {shown.serial} of {shown.gtin} has had {counted(len(changed), 'change')} of owner."
     )
 
 

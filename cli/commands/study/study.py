@@ -9,7 +9,6 @@ from itertools import islice
 from pathlib import Path
 from secrets import SystemRandom, token_bytes
 from typing import Any, NamedTuple, get_args
-from urllib.parse import quote
 
 import click
 import msgspec
@@ -27,6 +26,7 @@ from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.operation import NoQuestion
 from caretrace.operations.study import (
     COHORT,
+    DESCRIBE_STUDY,
     ETHICS_BOARDS,
     PARTICIPATION,
     RESULTS,
@@ -34,6 +34,7 @@ from caretrace.operations.study import (
     STUDY,
     OneParticipant,
     OneStudy,
+    StudyDescription,
 )
 from caretrace.protocol.consent import Exclude, ExclusionSet, Provision
 from caretrace.protocol.ids import IdKind
@@ -239,10 +240,8 @@ def describe(session: Session, study_id: str, **given: str | None) -> Answer:
     for name, text in texts.items():
         if len(text) > _TEXT_LENGTH_MAX:
             raise usage_error(f"--{name} has {len(text)} characters", f"at most {_TEXT_LENGTH_MAX}")
-    fields = session.node.post(
-        f"/v1/studies/{quote(find_id(session, IdKind.STUDY, study_id))}/description", texts, Json
-    )
-    saved = as_answer(fields, Study)
+    found = find_id(session, IdKind.STUDY, study_id)
+    saved, fields = ask(session, DESCRIBE_STUDY.at(study=found), StudyDescription(**texts))
     now = {"study": saved.study, "title": saved.title, "summary": saved.summary, "contact": saved.contact}
     text = facts((name, now[name]) for name in ("study", *given))
     return Answer(fields, text).said("The description is saved.", body=text)
