@@ -33,11 +33,14 @@ function withoutDeleted(pieces) {
 /** The words in HTML or in CDA's narrative, with line breaks and exponents. They become a text node, so nothing in them can run. */
 export function plainText(html) {
   let [isHidden, isRaised] = [false, false];
-  const pieces = withoutDeleted(html.split(/(<[a-z/!?][^<>]*>)/i)).map((piece, place) => {
+  const pieces = withoutDeleted(html.split(/(<[a-z/!?][^<>]*>)/i)).map((piece, place, all) => {
     if (place % 2 === 0) return isHidden ? '' : isRaised ? raised(unescaped(piece).trim()) : unescaped(piece);
     if (/^<\/?(script|style)\b/i.test(piece)) isHidden = piece[1] !== '/';
     if (/^<\/?sup\b/i.test(piece)) isRaised = piece[1] !== '/' && !piece.endsWith('/>');
-    return /^<(br|\/(p|div|li|tr|h\d))\b/i.test(piece) ? '\n' : /^<\/t[dh]/i.test(piece) ? ' ' : '';
+    // A dose of 5 with the footnote 1 must not read as 51.
+    if (/^<\/?footnote\b/.test(piece)) return piece[1] === '/' ? '] ' : ' [';
+    if (/^<(p|paragraph|div|[oud]l|list|table|h[\dr])\b/i.test(piece) && /\S$/.test(all[place - 1])) return '\n';
+    return /^<(br|\/(p|div|li|tr|dt|dd|caption|h\d))\b/i.test(piece) ? '\n' : /^<\/t[dh]/i.test(piece) ? ' ' : '';
   });
   return pieces.join('').trim();
 }

@@ -124,6 +124,19 @@ test('a stop marks its medicine however the other hospital spells it, and no oth
   assert.deepEqual([...concerned, ...others].filter((name) => marked.some((line) => line.startsWith(`Check ${name}`))), concerned);
 });
 
+test("a medicine names another hospital's pause, and its completed order with a note", async () => {
+  for (const [status, said] of [['on-hold', 'on hold'], ['completed', 'done']]) {
+    const [current] = await seen([north(order('Apixaban', 30)), south(order('Eliquis (apixaban)', 100, { status, note: [{ text: 'Bleeding' }] }))]);
+    assert.equal(current, `Check Apixaban daily 26 Nov 2026 North Eliquis (apixaban): ${said} at South: Bleeding`);
+  }
+});
+
+test('no usual wording of a denial appears beside a gap', async () => {
+  const wordings = ['N.K.D.A.', 'No Known Drug Allergies (NKDA)', 'Patient denies allergies', 'No known allergies or intolerances', 'Keine Allergien bekannt'];
+  const { all } = await seen(wordings.map((text) => south(allergy({ text }))), { unopened: 1 });
+  assert.deepEqual(wordings.filter((each) => all.includes(each)), []);
+});
+
 const narrative = (text) => ({ text: { div: `<div><p>${text}</p></div>` } });
 const condition = (text, ...states) => ({ resourceType: 'Condition', code: { text }, clinicalStatus: { coding: states.map((code) => ({ code })) } });
 const culture = (valueString, days, flag) => result(coded('Blood culture', '600-7'), 0, days, flag, [], { valueQuantity: undefined, valueString });
@@ -143,6 +156,18 @@ for (const [what, expected, ...records] of [
   ['a critical flag in another spelling', /Danger.*Danger/, result(POTASSIUM, 7, 2, 'hh'), result(TROPONIN, 840, 2, 'CRIT')],
   ['an order not to resuscitate without a code', /Danger DNR/, { resourceType: 'ServiceRequest', status: 'active', code: { text: 'DNR/DNI' } }],
   ['a detected interaction', /Warning: Warfarin with miconazole/, { resourceType: 'DetectedIssue', status: 'final', detail: 'Warfarin with miconazole' }],
+  ['an earlier result whose critical flag is only a text', /Danger Potassium 2 mmol\/L critically low none/,
+    result(POTASSIUM, 2, 2, '', [], { interpretation: [{ text: 'LL' }] }), result(POTASSIUM, 4, 1, 'N')],
+  ['an earlier result with a local code and another specimen', /Sodium 120/,
+    ...[[120, 2, 'L'], [60, 1, 'N']].map((each) => result(coded('Sodium', 'NA1', 'urn:lab'), ...each, [], { specimen: { reference: `Specimen/${each[0]}` } }))],
+  ['a value that only the narrative has', /INR 6.8/, { resourceType: 'Observation', code: { text: 'INR' }, dataAbsentReason: coded('', 'as-text'), ...narrative('6.8') }],
+  ['each form of one medicine', /injection.*tablet/, ...['tablet', 'injection'].map((text) =>
+    order('', 3, { medicationReference: { reference: '#m' }, contained: [{ resourceType: 'Medication', id: 'm', code: { text: 'Morphine' }, form: { text } }] }))],
+  ['the stage of a problem', /Stage IV/, { ...condition('Melanoma', 'active'), stage: [{ summary: { text: 'Stage IV' } }] }],
+  ['a substance that only an extension names', /^Latex$/, allergy(undefined, '', { extension: [{
+    url: 'http://hl7.org/fhir/StructureDefinition/allergyintolerance-substanceExposureRisk',
+    extension: [{ url: 'substance', valueCodeableConcept: { text: 'Latex' } }, { url: 'exposureRisk', valueCodeableConcept: coded('', 'known-reaction-risk') }] }] })],
+  ['a stay with a local class', /Inpatient at North/, { resourceType: 'Encounter', status: 'in-progress', class: { code: '1', display: 'Inpatient' } }],
 ]) test(`${what} is in sight`, async () => assert.match((await seen(records.map(north))).join(' | '), expected));
 
 test('a medicine that the patient reports taking is current', async () => {

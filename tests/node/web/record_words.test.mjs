@@ -72,6 +72,7 @@ test('text that the author of a letter has deleted is left out, and an exponent 
   const cases = {
     '<content revised=\'delete\'>a<content>b</content>c</content>d': 'd', '<del>5</del><s>6</s>7 <span style="text-decoration: line-through">8</span>': '7',
     '<content revised="delete"/>a': 'a', '<del>never closed': 'never closed', '10<sup> -3</sup> 2<sup>nd</sup> <strong>m</strong><sup><b>2</b></sup>': '10⁻³ 2^nd m²',
+    '5<footnote>1</footnote>mg': '5 [1] mg', '5<p>1</p>': '5\n1', '<dt>B12</dt><dd>50</dd>': 'B12\n50',
   };
   assert.deepEqual(Object.keys(cases).map(plainText), Object.values(cases));
 });

@@ -57,7 +57,10 @@ export const dateOf = ({ date, moment, when }) => date || momentWords(moment) ||
 export function openLine({ file }, line) {
   const history = line.history?.();
   const records = [...new Set([...line.records, ...(history ?? []).flatMap((/** @type {Line} */ { points }) => points.map((/** @type {Line} */ { record }) => record))])];
-  ask(line.title, html`<p>${[line.value, line.flag, line.range && words('chart.usual', { range: line.range }), ...ownNotes(line), dateOf(line), ...line.hospitals].filter(Boolean).join(' · ')}</p>`,
+  const facts = [line.value, line.flag, line.range && words('chart.usual', { range: line.range }), dateOf(line), ...line.hospitals];
+  // Behind a note such as "stopped at South", the line's date would read as the day of that stop.
+  const notes = ownNotes(line).map((note) => html` <br><span class=${line.stressed.includes(note) ? 'stressed' : 'soft'}>${note}</span>`);
+  ask(line.title, html`<p>${facts.filter(Boolean).join(' · ')}${notes}</p>`,
     history && fullPlots(history), history && html`<h3>${words('chart.wholeRecords')}</h3>`, wholeRecords(file, records));
 }
 

@@ -38,6 +38,13 @@ export function contradictedAmong(entries) {
 /** Whether a problem or an alert may be an allergy. Many hospitals write "allergy to penicillin" only there. */
 export const namesAllergy = (concept) => !isDenial(concept) && (ALLERGY_WORDS.test(named(concept)) || codes(concept).some((code) => ALLERGY_CODES.test(code)));
 
+/** FHIR lets an extension stand in for the code: a substance, and whether it is a risk. */
+function exposureRisk({ extension }) {
+  const parts = list(list(extension).find((each) => string(each?.url).endsWith('substanceExposureRisk'))?.extension);
+  const [substance, risk] = ['substance', 'exposureRisk'].map((name) => parts.find((each) => each?.url === name)?.valueCodeableConcept);
+  return unique([named(substance), !hasCode(risk, 'known-reaction-risk') && named(risk)]).join(', ');
+}
+
 /** What some resources say about one allergy. */
 export function allergyFacts(said) {
   const reactions = said.flatMap(({ reaction }) => list(reaction)).filter(Boolean);
@@ -47,7 +54,7 @@ export function allergyFacts(said) {
     return hasSeveral && named(substance) && all.length ? words('chart.signsFrom', { signs: all.join(', '), substance: named(substance) }) : all;
   });
   // Some systems name the substances only in the reactions, and have a class such as "Antibiotics" as the code, or none.
-  const own = named(said[0].code);
+  const own = named(said[0].code) || exposureRisk(said[0]);
   const substances = unique(reactions.map(({ substance }) => named(substance))).filter((each) => allergen(each) !== allergen(own)).join(', ');
   return {
     title: (own && substances ? `${own} (${substances})` : own || substances) || words('chart.unnamedAllergy'),

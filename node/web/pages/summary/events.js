@@ -21,6 +21,11 @@ import { phaseOf } from './timing.js';
 
 // HL7's classes of encounters: inpatient, emergency, observation and short stay.
 const STAYS = ['IMP', 'ACUTE', 'NONAC', 'EMER', 'OBSENC', 'SS'];
+/** @type {Record<string, string>} Some systems keep the classes of HL7 v2, or have codes of their own with these names. */
+const CLASSES = { I: 'IMP', INPATIENT: 'IMP', STATIONÄR: 'IMP', E: 'EMER', EMERGENCY: 'EMER' };
+/** @type {(resource: Entry['resource']) => string | undefined} */
+const stayClass = ({ class: stated }) => [stated?.code, stated?.display].map((each) => string(each).toUpperCase())
+  .map((each) => CLASSES[each] ?? each).find((each) => STAYS.includes(each));
 const GOING_ON = ['in-progress', 'arrived', 'triaged', 'onleave'];
 const NEVER_HAPPENED = ['cancelled', 'planned', 'not-done', 'preparation', 'superseded'];
 const AS_EXPECTED = ['finished', 'completed', 'current', 'final'];
@@ -34,7 +39,7 @@ const TICKS_MAX = 6;
  * @returns {Kind | null}
  */
 function kindOf({ type, resource }, title) {
-  if (type === 'Encounter') return STAYS.includes(string(resource.class?.code).toUpperCase()) || resource.hospitalization ? 'stay' : 'visit';
+  if (type === 'Encounter') return stayClass(resource) || resource.hospitalization ? 'stay' : 'visit';
   if (type === 'Procedure') return isOperation(title) ? 'operation' : isRoutine(title) ? null : 'procedure';
   return LETTERS.includes(type) ? 'letter' : null;
 }
@@ -65,10 +70,9 @@ export function eventsOf(entries) {
  * @param {Entry[]} encounters
  */
 export function currentStays(encounters) {
-  const classOf = (/** @type {Entry} */ { resource }) => string(resource.class?.code).toUpperCase();
-  const stays = encounters.filter((entry) => STAYS.includes(classOf(entry)) && GOING_ON.includes(entry.resource.status) && phaseOf(entry.resource.period, entry.now) >= 0);
-  return alike(stays, (/** @type {Entry} */ entry) => [entry.hospital, classOf(entry) === 'EMER']).map((same) => line(same, {
-    title: words(classOf(same[0]) === 'EMER' ? 'banner.inEmergencyCare' : 'banner.inpatient', { hospital: same[0].hospital }),
+  const stays = encounters.filter((entry) => stayClass(entry.resource) && GOING_ON.includes(entry.resource.status) && phaseOf(entry.resource.period, entry.now) >= 0);
+  return alike(stays, (/** @type {Entry} */ entry) => [entry.hospital, stayClass(entry.resource) === 'EMER']).map((same) => line(same, {
+    title: words(stayClass(same[0].resource) === 'EMER' ? 'banner.inEmergencyCare' : 'banner.inpatient', { hospital: same[0].hospital }),
     notes: [same[0].when ? words('chart.since', { day: dayWords(same[0].when) }) : words('chart.undated')],
   })).sort((a, b) => a.title.localeCompare(b.title));
 }

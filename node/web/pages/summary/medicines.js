@@ -11,6 +11,7 @@ import {
 import { periodWords, phaseOf } from './timing.js';
 
 export const MEDICINES = ['MedicationRequest', 'MedicationStatement', 'MedicationDispense', 'MedicationAdministration'];
+const SINGLE_EVENTS = ['MedicationDispense', 'MedicationAdministration'];
 // What was handed out or given this recently may still act, and nobody else may have told of it.
 const RECENT_YEARS = 0.5;
 const STOP_YEARS = 1;
@@ -59,12 +60,16 @@ function stateOf({ resource, type, when }, now) {
     // A note may be the reason for a stop, written on the day of the last change.
     const ends = [...periods, resource.dispenseRequest?.validityPeriod].map((period) => period?.end);
     const last = dated([when, ...ends, resource.note && resource.meta?.lastUpdated].map(string).sort().at(-1), now);
-    if (['MedicationDispense', 'MedicationAdministration'].includes(type)) return yearsOld(last, now) > RECENT_YEARS ? 'ended' : 'given';
+    if (SINGLE_EVENTS.includes(type)) return yearsOld(last, now) > RECENT_YEARS ? 'ended' : 'given';
     return last.isFuture || yearsOld(last, now) < COURSE_YEARS ? 'completed' : 'ended';
   }
   if (PLANNED.includes(resource.status) || isProposed(resource)) return 'planned';
   return periods.length > 0 && periods.every((period) => phaseOf(period, now) < 0) ? 'lapsed' : 'current';
 }
+
+/** Whether an entry speaks against taking its medicine. Some systems call every ended order completed, and give the reason in a note. */
+const isHalt = ({ state, said, resource }) => ['stopped', 'forbidden'].includes(state) || resource.status === 'on-hold'
+  || (['completed', 'ended'].includes(state) && said.length > 0 && !SINGLE_EVENTS.includes(resource.resourceType));
 
 /** The latest day on which a medicine can have been stopped. The day of its order says nothing about that. */
 const stoppedBy = ({ resource, now }) => dated([resource.effectivePeriod?.end, resource.meta?.lastUpdated].map(string).find(Boolean) ?? '', now);
@@ -82,7 +87,7 @@ export function medicineName(entry, find) {
   const concept = [medicationCodeableConcept, medication?.code].find(named);
   const ingredients = ingredientsOf(medication, entry, find);
   // A bare number, such as a German PZN, is the last choice.
-  return { concept, ingredients, name: (writtenName(concept) && named(concept)) || string(medicationReference?.display) || ingredients.join(' / ') || named(concept) };
+  return { concept, ingredients, form: writtenName(medication?.form), name: (writtenName(concept) && named(concept)) || string(medicationReference?.display) || ingredients.join(' / ') || named(concept) };
 }
 
 /** In words: whether one entry's medicine is taken (`state`), and why (`reason`). `isPlain`: it is simply current. */
@@ -109,10 +114,11 @@ export function medicineFacts(entry, find, now) {
 export function medicines(entries, find, now) {
   const section = new Section('medicines');
   const all = section.valid(entries).map((entry) => {
-    const { concept, name, ingredients } = medicineName(entry, find);
+    const { concept, name, ingredients, form } = medicineName(entry, find);
     const [state, facts] = [stateOf(entry, now), medicineFacts(entry, find, now)];
     return {
       ...entry, state, facts, name, title: name || words('chart.unnamedMedicine'), keys: [...specificCodes(concept), ...[name, ...ingredients].filter((each) => !each.startsWith('?')).map(substance)],
+      form: name.toLowerCase().includes(form.toLowerCase()) ? '' : form,
       spelled: spelling([name, ...ingredients, ...codings(concept).map(({ display }) => string(display))]),
       contents: ingredients.length > 0 && name !== ingredients.join(' / ') ? words('chart.contains', { ingredients: ingredients.join(' / ') })
         : name ? codedAs(concept) : narrativeOf(entry.resource),
@@ -121,11 +127,11 @@ export function medicines(entries, find, now) {
   });
   section.lines.push(...denialLines(all.filter((each) => each.isDenial)));
   const sameSubstance = relating(all, ({ keys }) => keys);
-  const stops = all.filter(({ state }) => ['stopped', 'forbidden'].includes(state)).sort(inOrderOfAge);
+  const stops = all.filter(isHalt).sort(inOrderOfAge);
   const related = (entry) => (entry.state === 'current' ? [...sameSubstance(entry), ...stops.filter((stop) => mayConcern(stop, entry))] : []);
   const isOver = (entry) => entry.state === 'ended' || (entry.state === 'stopped' && yearsOld(stoppedBy(entry), now) > STOP_YEARS);
   const shown = section.without('chart.left.ended', all.filter((each) => !each.isDenial), isOver, ({ title, said }) => [title, ...said].join(', '));
-  const wordsOf = ({ name, record, contents, dosage, state, facts, said, hospital, resource }) => [name || record, contents, dosage, state, facts, said, hospital, isReported(resource)];
+  const wordsOf = ({ name, record, form, contents, dosage, state, facts, said, hospital, resource }) => [name || record, form, contents, dosage, state, facts, said, hospital, isReported(resource)];
   for (const same of alike(shown, wordsOf)) section.lines.push(medicineLine(same, unique(same.flatMap(related)), find, now));
   return section.done((a, b) => a.title.localeCompare(b.title, undefined, { sensitivity: 'base' }) || newestFirst(a, b));
 }
@@ -134,13 +140,13 @@ export function medicines(entries, find, now) {
 function conflictWords(entry, other) {
   const { state, facts, hospital } = other;
   const isOwnStop = isBefore(entry, other) || (other.said.length > 0 && !isBefore(stoppedBy(other), entry));
-  if (state === 'forbidden' || (state === 'stopped' && (hospital !== entry.hospital || isOwnStop))) {
+  const applies = state === 'current' ? entry.resource.status !== 'on-hold' : state === 'forbidden' || hospital !== entry.hospital || (state === 'stopped' && isOwnStop);
+  if (isHalt(other) && applies) {
     const reason = [...other.said, state === 'forbidden' && facts.reason].filter(Boolean).join('; ');
     return aboutOther(entry, other, words(reason ? 'chart.conflictBecause' : 'chart.conflict', { state: facts.state, hospital, reason }));
   }
   if (state !== 'current') return '';
   if (other.title.toLowerCase() !== entry.title.toLowerCase()) return words('chart.alsoCurrent', { name: other.title, hospital });
-  if (other.resource.status === 'on-hold' && entry.resource.status !== 'on-hold') return words('chart.conflict', { state: facts.state, hospital });
   return other.dosage === entry.dosage ? '' : words('chart.otherDose', { hospital });
 }
 
@@ -162,7 +168,7 @@ function medicineLine(same, related, find, now) {
     mark: state === 'forbidden' ? 'danger' : doubts.length || !entry.name ? 'check' : '',
     // Without this word, the day of the order reads as the day of the stop.
     date: isStop && resource.authoredOn && words('chart.ordered', { day: dayWords(entry.when) }),
-    notes: [entry.contents, !facts.isPlain && facts.state, isReported(resource) && words('chart.reported'), facts.reason, ...said, ...doubts, prescriber],
+    notes: [entry.form, entry.contents, !facts.isPlain && facts.state, isReported(resource) && words('chart.reported'), facts.reason, ...said, ...doubts, prescriber],
     stressed: [state !== 'given' && facts.state, ...isStop ? said : [], ...doubts],
     folded: [prescriber],
   });

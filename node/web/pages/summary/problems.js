@@ -4,7 +4,7 @@ import { namesAllergy } from './allergies.js';
 import { dated, isBefore, yearsOld } from './dates.js';
 import { denialLines, isDenial } from './denials.js';
 import {
-  aboutOther, alike, codedAs, codes, codings, day, dayAndHospital, dayWords, endAmong, hasCode, isRefuted, line, named, narrativeOf, notesOf, qualifiersOf,
+  aboutOther, alike, codedAs, codes, codings, day, dayAndHospital, dayWords, endAmong, hasCode, isRefuted, line, list, named, narrativeOf, notesOf, qualifiersOf,
   rawName, relating, Section, specificCodes, string, TAG, unique,
 } from './entries.js';
 
@@ -36,6 +36,7 @@ const isSuspected = ({ resource }) => hasCode(resource.verificationStatus, 'unco
 const remarksOf = (entry) => unique([
   named(entry.resource.code) ? codedAs(entry.resource.code) : narrativeOf(entry.resource),
   endOf(entry) && words(`chart.${endOf(entry)}`), isSuspected(entry) && words('chart.suspected'), named(entry.resource.severity),
+  ...list(entry.resource.stage).map((stage) => named(stage?.summary)),
   ...qualifiersOf(entry.resource.code), ...[entry.resource.bodySite].flat().map(named), ...notesOf(entry.resource),
   string(entry.resource.abatementString) && words('chart.endInWords', { text: string(entry.resource.abatementString) }),
 ]);

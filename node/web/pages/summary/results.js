@@ -37,6 +37,7 @@ function itemsOf(entry, find) {
     const [known, isPart] = [codes(source.code), source !== resource];
     const pressures = [SYSTOLIC, DIASTOLIC].filter((code) => known.includes(code));
     const place = specimenOf(source, resource, find(entry, resource.specimen));
+    const unknownSpecimen = !place.length && resource.specimen;
     const [name, parent] = [testName(source.code), isPart ? testName(resource.code) : ''];
     const title = unique([name, parent, !name && !parent && words('records.result'), ...place]).join(', ');
     const own = judge(source, value);
@@ -44,7 +45,7 @@ function itemsOf(entry, find) {
     return {
       ...entry, ...own, title, value, codes: known, hasValue: Boolean(measured(source)), pressure: pressures.length === 1 ? pressures[0] : '',
       pairTitle: [parent || words('chart.pressure'), ...place].join(', '), owner: isPart ? resource : `${entry.hospital} ${entry.when || entry.record} ${place}`,
-      test: canReplace ? JSON.stringify([title.toLowerCase(), identityOf(source.code, entry), isPart && specificCodes(resource.code), named(resource.method)]) : '',
+      test: canReplace ? JSON.stringify([title.toLowerCase(), identityOf(source.code, entry, unknownSpecimen), isPart && specificCodes(resource.code), named(resource.method)]) : '',
       isOwnSeries: isLasting({ codes: known, title }) || (value.number === undefined && isCulture(resource)),
       wholeFlag: whole.flag, isCritical: own.isCritical || Boolean(whole.isCritical),
       isHistory: list(resource.category).flatMap(codes).some((kind) => ['survey', 'social-history'].includes(kind)),
@@ -52,11 +53,11 @@ function itemsOf(entry, find) {
   });
 }
 
-/** LOINC's codes mean the same everywhere. Other codes may not. */
-function identityOf(concept, { hospital }) {
+/** LOINC's codes mean the same everywhere, and name a specimen. Other codes may not, so two specimens of unknown kinds stay apart. */
+function identityOf(concept, { hospital }, unknownSpecimen) {
   const all = specificCodes(concept);
   const loinc = all.filter((each) => /loinc|113883\.6\.1\|/i.test(each)).map((each) => each.split('|').at(-1));
-  return loinc.length ? loinc : [hospital, ...all];
+  return loinc.length ? loinc : [hospital, unknownSpecimen, ...all];
 }
 
 /** An upper and a lower pressure share a line if they can only belong to each other. */

@@ -1,7 +1,7 @@
 // A measured value in words, and how it stands to its usual range. No range is invented.
 import { number, words } from '../../words/words.js';
 import { rangeInText } from './range_text.js';
-import { codes, hasCode, isNumber, list, named, numeric, string, unique } from './entries.js';
+import { codes, hasCode, isNumber, list, named, narrativeOf, numeric, string, unique } from './entries.js';
 
 const FLAGS = ['HH', 'LL', 'AA', 'HU', 'LU', 'H', 'L', 'A', 'POS', 'DET', 'R'];
 const CRITICAL = ['HH', 'LL', 'AA'];
@@ -40,7 +40,7 @@ export function measured(source) {
   const text = named(source.valueCodeableConcept) || string(source.valueString) || string(source.valueDateTime) || string(source.valueTime)
     || (isNumber(integer) && number(numeric(integer))) || (typeof is === 'boolean' && words(is ? 'records.yes' : 'records.no'))
     || (isNumber(ratio?.numerator?.value) && `${side(ratio.numerator)}:${isNumber(ratio.denominator?.value) ? side(ratio.denominator) : 1}`)
-    || (hasCode(source.dataAbsentReason, 'as-text') && string(source.dataAbsentReason.text))
+    || (hasCode(source.dataAbsentReason, 'as-text') && (string(source.dataAbsentReason.text) || narrativeOf(source)))
     // Some laboratories put "<5" or "haemolysed" where a number belongs.
     || (string(amount?.value) && `${string(amount.value)} ${unitWords(amount.unit || amount.code)}`.trim())
     || (Object.keys(source).some((name) => name.startsWith('value') && !KNOWN_VALUES.test(name)) && words('chart.otherValue'));
@@ -87,9 +87,9 @@ export function judge(source, value) {
   const limits = compared.length === 1 ? compared[0].limits : { low: undefined, high: undefined };
   const stated = list(source.interpretation);
   // The laboratory's own word comes first. A value outside of its range is flagged even where it says "normal".
-  const code = FLAGS.find((flag) => stated.flatMap(codes).some((each) => each.toUpperCase() === flag)) ?? outside;
+  const code = FLAGS.find((flag) => stated.flatMap((each) => [...codes(each), named(each)]).some((each) => each.toUpperCase() === flag)) ?? outside;
   const addsCritical = (each) => !CRITICAL.includes(code) && NAMES_CRITICAL.test(named(each));
-  const others = stated.filter((each) => addsCritical(each) || (!hasCode(each, ...HARMLESS, ...FLAGS) && !/^normal$/i.test(named(each)))).map(named);
+  const others = stated.filter((each) => addsCritical(each) || (!hasCode(each, ...HARMLESS, ...FLAGS) && named(each).toUpperCase() !== code && !/^normal$/i.test(named(each)))).map(named);
   const flag = unique([code && words(`chart.flag.${code}`), ...others]).join(', ');
   const isJudged = Boolean(flag) || stated.some(named) || isWithin;
   return {
