@@ -99,6 +99,11 @@ class Browser:
         """What a script hands to its last argument."""
         return self._ask("/execute/async", script=script, args=arguments)
 
+    def allow_long_scripts(self) -> None:
+        """Wait for each script for as long as it takes."""
+        self._client.timeout = httpx.Timeout(None)
+        self._ask("/timeouts", script=None)
+
     def command(self, name: str, **parameters: Any) -> Any:
         """A command of the Chrome DevTools Protocol."""
         return self._ask("/goog/cdp/execute", cmd=name, params=parameters)

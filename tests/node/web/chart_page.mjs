@@ -1,44 +1,9 @@
-// Draws a patient's chart from given records, and reads it as a person does who unfolds nothing.
+// A patient's chart in jsdom, as the screen and paper would show it.
 import { readFileSync } from 'node:fs';
-import { drawn } from './document.mjs';
-import { Chart } from '../../../node/web/pages/chart/chart.js';
-import { RecordFile } from '../../../node/web/pages/record_list.js';
-import { loadWords, loadWordsOf } from '../../../node/web/words/words.js';
+import './document.mjs';
+import { readChart } from './chart_reader.mjs';
 
-await loadWords('en', true);
-await loadWordsOf('chart');
-export const NOW = Date.parse('2026-12-26T10:00:00Z');
-Date.now = () => NOW;
-
-const CATEGORIES = { Allergy: 'allergy', Medication: 'medication', Condition: 'condition', Observation: 'laboratory', Immunization: 'immunization' };
-const categoryOf = ({ resourceType = '' }) => Object.entries(CATEGORIES).find(([start]) => resourceType.startsWith(start))?.[1] ?? 'document';
-
-/**
- * Open the summary of some records, each `{hospital, content}` with a resource or a text, and perhaps its own `record` and `category`.
- * The `silent` hospital hands nothing over, each category has `unopened` more records, and `incomplete` are the node's gaps.
- * `Drawing` is another version of the chart's class.
- */
-export async function openChart(records, { silent, unopened = 0, incomplete, isPlain, Drawing = Chart } = {}) {
-  const rows = records.map(({ hospital, content, record, category }, place) =>
-    ({ record: record ?? `r-${place}`, custodian: hospital, category: category ?? categoryOf(content), earlier: [] }));
-  const kinds = [...new Set(rows.map(({ category }) => category))]
-    .map((category) => ({ category, count: rows.filter((each) => each.category === category).length + unopened }));
-  const opened = new Map(records.flatMap(({ hospital, content }, place) =>
-    (hospital === silent ? [] : [[rows[place].record, { content: Buffer.from(typeof content === 'string' ? content : JSON.stringify(content)) }]])));
-  globalThis.fetch = async (address) => new Response(JSON.stringify({
-    kinds, incomplete, records: rows.filter(({ category }) => new RegExp(`overview=(summary|${category})`).test(address)).sort((a, b) => a.category.localeCompare(b.category)),
-  }));
-  const here = { me: { kind: 'staff', member: 'South' }, names: { hospital: String, hospitals: String }, hospitals: { member: 'South' }, opened };
-  const unreachable = () => Promise.reject(Object.assign(new Error(), { code: 'custodian.unreachable' }));
-  const file = new RecordFile(here, 'did:key:otto', unreachable, { kinds, incomplete });
-  const chart = new Drawing(file, { isPlain });
-  // Drawing takes most of the time, so the steps between the first record and the last are left out.
-  const draw = file.onChange;
-  file.onChange = () => {};
-  await chart.open();
-  (file.onChange = draw)();
-  return { chart, page: drawn([chart.warnings, chart.place]) };
-}
+export { NOW, openChart } from './chart_reader.mjs';
 
 /** The selectors of the real style sheets that hide and show things on a laptop's `screen`, or in `print`. jsdom cannot parse these sheets. */
 function rulesOf(medium) {
@@ -52,24 +17,9 @@ function rulesOf(medium) {
 }
 
 const RULES = { screen: rulesOf('screen'), print: rulesOf('print') };
-const APART = ['TD', 'TH', 'P', 'LI', 'H2', 'H3', 'SUMMARY'];
 
-/** Return the `text` that is in sight on a medium, and each entry in sight with its section, mark, name and cells. */
+/** Read what is in sight on a medium. */
 export function sightOf(page, medium = 'screen') {
   const [hidden, forced, unfolded] = Object.values(RULES[medium]).map((selector) => new Set(selector ? page.querySelectorAll(selector) : []));
-  const entries = [];
-  function textOf(node, around) {
-    if (node.nodeType !== node.ELEMENT_NODE) return node.nodeType === node.TEXT_NODE ? node.data : '';
-    if (node.hasAttribute('hidden') || (hidden.has(node) && !forced.has(node))) return '';
-    const classes = node.getAttribute('class')?.split(' ') ?? [];
-    const inner = { ...around, section: node.getAttribute('data-section') ?? around.section, group: node.getAttribute('data-group') ?? around.group };
-    if (classes.includes('entry')) entries.push(inner.entry = { section: inner.section, group: inner.group, mark: node.getAttribute('data-mark') ?? '' });
-    const isClosed = node.tagName === 'DETAILS' && !node.hasAttribute('open') && !unfolded.has(node);
-    let text = '';
-    for (let child = node.firstChild; child; child = child.nextSibling) if (!isClosed || child.tagName === 'SUMMARY') text += textOf(child, inner);
-    const cell = classes.find((name) => ['entry', 'record', 'amount', 'range', 'date', 'source'].includes(name));
-    if (cell && inner.entry) inner.entry[{ entry: 'text', record: 'name' }[cell] ?? cell] = text.replace(/\s+/g, ' ').trim();
-    return APART.includes(node.tagName) ? ` ${text} ` : text;
-  }
-  return { text: textOf(page, {}).replace(/\s+/g, ' ').trim(), entries };
+  return readChart(page, { isHidden: (node) => node.hasAttribute('hidden') || (hidden.has(node) && !forced.has(node)), isUnfolded: (node) => unfolded.has(node) });
 }

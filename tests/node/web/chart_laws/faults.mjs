@@ -1,49 +1,47 @@
 // A fault for each law, to show that the search finds it. Most are guesses that a chart could plausibly make.
-import assert from 'node:assert/strict';
-import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
-import { tmpdir } from 'node:os';
-import { join } from 'node:path';
-import { pathToFileURL } from 'node:url';
+import { sourceOf } from './media.mjs';
 
-/** For each law: a file in `pages`, a piece of it, what replaces that piece, and the first seed that finds it. To save time, the test searches from there. */
+/** For each law: a file in `pages`, a piece of it, and what replaces that piece. */
 export const FAULTS = {
-  'an allergy is in sight with its own name and reaction': ['summary/allergies.js', '[entry.title, entry.signs, entry.isHigh, remarksOf(entry)]', 'list(entry.resource.code.coding).at(-1)?.code ?? entry.title', 36],
-  'a current problem is in sight with its own name': ['summary/problems.js', 'isPast, titleOf)', '(each) => isPast(each) || isFinding(each.resource.code), titleOf)', 30],
-  'a medicine that is taken is current, with its own name and dose': ['summary/medicines.js', "resource.intent === 'plan' && isReported(resource)", 'false', 5],
-  'a planned or forbidden medicine is in sight as such': ['summary/medicines.js', 'resource.doNotPerform === true', 'false', 34],
-  'a stop that may be recent is in sight with its reason': ['summary/medicines.js', 'yearsOld(stoppedBy(entry), now)', 'yearsOld(entry, now)', 3],
-  'a medicine names its stop at another hospital, with the reason': ['summary/medicines.js', 'hospital !== entry.hospital || isOwnStop', 'isBefore(entry, other)', 34],
-  'a critical result is in sight and marked': ['summary/results.js', 'mayBeCritical(item) || !isBefore', '!isBefore', 8],
-  'a result is folded only if it is normal, or a newer one of its test replaces it': ['summary/results.js', "isQuiet && isJudged ? 'usual'", "isQuiet ? 'usual'", 9],
-  'a result is compared only with its own test, and only if both have a date': ['summary/dates.js', 'isFuture ? NaN : first', 'first', 25],
-  'a dose or value names its own hospital, and no other': ['summary/results.js', 'hospitals: [item.hospital], ', '', 37],
-  'a missing or future date is marked': ['summary/entries.js', 'resource.issued]', 'resource.issued, resource.meta?.lastUpdated]', 2],
-  'recent results come before old mild ones': ['summary/results.js', '(day(a.when) === day(b.when) ? 0 : newestFirst(a, b)) || ', '', 33],
-  'what was entered in error is not shown': ['summary/entries.js', ".includes('entered-in-error')", ".includes('error')", 5],
-  'no allergy is denied beside a gap or an allergy': ['chart/contents.js', 'reasons.length > 0 || unread > 0', 'unread > 0', 0],
-  'a denial names its hospital and day': ['summary/denials.js', 'dayWords(first.when)', "''", 24],
-  'the banner names the hospital whose allergies are missing': ['chart/banner.js', 'gapsOf(contents, allergies)', 'omitted', 0],
-  'a record hides no other, unless it replaces that one': ['summary/medicines.js', '[name || record, contents, dosage, state, facts, said, hospital, isReported(resource)]', 'hospital', 20],
-  'the order of arrival does not matter': ['summary/entries.js', ' || textOf(a).localeCompare(textOf(b))', '', 40],
+  'an allergy is in sight with its own name and reaction': ['summary/allergies.js', '[entry.title, entry.signs, entry.isHigh, remarksOf(entry)]', 'list(entry.resource.code.coding).at(-1)?.code ?? entry.title'],
+  // The style sheet hides this class only on paper.
+  'a current problem is in sight with its own name': ['chart/lines.js', 'class="entries"', 'class="entries no-print"'],
+  'a medicine that is taken is current, with its own name and dose': ['summary/medicines.js', "resource.intent === 'plan' && isReported(resource)", 'false'],
+  'a planned or forbidden medicine is in sight as such': ['summary/medicines.js', 'resource.doNotPerform === true', 'false'],
+  'a stop that may be recent is in sight with its reason': ['summary/medicines.js', 'yearsOld(stoppedBy(entry), now)', 'yearsOld(entry, now)'],
+  'a medicine names its stop at another hospital, with the reason': ['summary/medicines.js', 'hospital !== entry.hospital', 'isBefore(entry, other)'],
+  'a critical result is in sight and marked': ['summary/results.js', 'mayBeCritical(item) || !isBefore', '!isBefore'],
+  'a result is folded only if it is normal, or a newer one of its test replaces it': ['summary/results.js', "isQuiet && isJudged ? 'usual'", "isQuiet ? 'usual'"],
+  'a result is compared only with its own test, and only if both have a date': ['summary/dates.js', 'isFuture ? NaN : first', 'first'],
+  'a dose or value names its own hospital, and no other': ['summary/results.js', 'hospitals: [item.hospital], ', ''],
+  'a missing or future date is marked': ['summary/entries.js', 'resource.issued]', 'resource.issued, resource.meta?.lastUpdated]'],
+  'recent results come before old mild ones': ['summary/results.js', '(day(a.when) === day(b.when) ? 0 : newestFirst(a, b)) || ', ''],
+  'what was entered in error is not shown': ['summary/entries.js', ".includes('entered-in-error')", ".includes('error')"],
+  'no allergy is denied beside a gap or an allergy': ['chart/contents.js', 'reasons.length > 0 || unread > 0', 'unread > 0'],
+  'a denial names its hospital and day': ['summary/denials.js', 'dayWords(first.when)', "''"],
+  'the banner names the hospital whose allergies are missing': ['chart/banner.js', 'gapsOf(contents, allergies)', 'omitted'],
+  'a record hides no other, unless it replaces that one': ['summary/medicines.js', '[name || record, form, contents, dosage, state, facts, said, hospital, isReported(resource)]', 'hospital'],
+  'the order of arrival does not matter': ['summary/entries.js', ' || textOf(a).localeCompare(textOf(b))', ''],
 };
 
 const PAGES = new URL('../../../../node/web/pages/', import.meta.url);
+const IMPORTED = /(?<=from ')\.[^']*/g;
+const sources = {};
 
 /** Return the chart's class from a copy of its modules that has a fault. */
 export async function chartWith([file, piece, fault]) {
-  assert.ok(readFileSync(new URL(file, PAGES), 'utf8').includes(piece), `${file} no longer has ${piece}: update the fault`);
-  const copy = mkdtempSync(join(tmpdir(), 'chart-'));
-  try {
-    writeFileSync(join(copy, 'package.json'), '{"type": "module"}');
-    for (const folder of ['chart', 'summary']) {
-      mkdirSync(join(copy, folder));
-      for (const path of readdirSync(new URL(folder, PAGES)).map((name) => `${folder}/${name}`)) {
-        const source = readFileSync(new URL(path, PAGES), 'utf8').replace(/(?<=from ')\.\.\/(?!summary\/)[^']*/g, (other) => new URL(other, new URL(path, PAGES)));
-        writeFileSync(join(copy, path), path === file ? source.replace(piece, fault) : source);
-      }
+  const copies = {};
+  async function copyOf(address) {
+    if (!/\/pages\/(chart|summary)\//.test(address)) return address;
+    let source = await (sources[address] ??= sourceOf(address));
+    if (address === PAGES + file) {
+      if (!source.includes(piece)) throw new Error(`${file} no longer has ${piece}: update the fault`);
+      source = source.replace(piece, fault);
     }
-    return (await import(pathToFileURL(join(copy, 'chart/chart.js')))).Chart;
-  } finally {
-    rmSync(copy, { recursive: true });
+    const imported = (source.match(IMPORTED) ?? []).map((path) => new URL(path, address).href);
+    const copied = await Promise.all(imported.map((other) => (copies[other] ??= copyOf(other))));
+    if (address !== PAGES + file && copied.every((each) => imported.includes(each))) return address;
+    return URL.createObjectURL(new Blob([source.replace(IMPORTED, () => copied.shift())], { type: 'text/javascript' }));
   }
+  return (await import(await copyOf(`${PAGES}chart/chart.js`))).Chart;
 }

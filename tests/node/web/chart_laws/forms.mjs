@@ -1,5 +1,5 @@
 // Writes a fact as one of the guides asks, or as a vendor's public sandbox does.
-import { NOW } from '../chart_page.mjs';
+import { NOW } from '../chart_reader.mjs';
 import { GENERAL } from './facts.mjs';
 
 const [HL7, SNOMED, LOINC] = ['http://terminology.hl7.org/CodeSystem/', 'http://snomed.info/sct', 'http://loinc.org'];

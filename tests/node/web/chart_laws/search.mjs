@@ -1,12 +1,12 @@
 // Searches for charts that break a law, on the screen and on paper, and shrinks the first one of each law.
-// Usage: node tests/node/web/chart_laws/search.mjs [CHARTS] [FIRST_SEED]
-import { fileURLToPath } from 'node:url';
-import { openChart, sightOf } from '../chart_page.mjs';
+// It runs in a browser, which search.py starts.
+import { openChart } from '../chart_reader.mjs';
 import { storyOf } from './facts.mjs';
+import { chartWith, FAULTS } from './faults.mjs';
 import { contentOf } from './forms.mjs';
 import { LAWS } from './laws.mjs';
+import { readOnBoth } from './media.mjs';
 
-const MEDIA = ['screen', 'print'];
 const CATEGORIES = { allergy: 'allergy', denial: 'allergy', problem: 'condition', medicine: 'medication', result: 'laboratory' };
 const categoryOf = ({ kind, form }) => (form === 'cda' ? 'document' : CATEGORIES[kind]);
 
@@ -14,7 +14,7 @@ async function sightsOf(facts, gap, Drawing) {
   const records = facts.map((fact) => ({ record: `r-${fact.number}`, hospital: fact.hospital, category: categoryOf(fact), content: contentOf(fact) }));
   const lack = gap === 'silent' ? { silent: 'North' } : { incomplete: gap ? [{ member: 'North', cause: gap, types: [] }] : undefined };
   const { page } = await openChart(records, { ...lack, Drawing });
-  return MEDIA.map((medium) => sightOf(page, medium));
+  return readOnBoth(page);
 }
 
 /** Return the verdicts of some laws on a story, on both media. */
@@ -30,7 +30,7 @@ async function verdictsOn({ facts: all, gap, isRedrawn }, laws, Drawing) {
 }
 
 /** Drop the gap and facts for as long as the law still breaks. */
-export async function shrunk(story, law, Drawing) {
+async function shrunk(story, law, Drawing) {
   const smaller = story.facts.map((gone) => ({ ...story, facts: story.facts.filter((fact) => fact !== gone) }));
   for (const each of story.gap ? [{ ...story, gap: null }, ...smaller] : smaller) {
     if ((await verdictsOn(each, [law], Drawing))[law].includes(false)) return shrunk(each, law, Drawing);
@@ -38,10 +38,16 @@ export async function shrunk(story, law, Drawing) {
   return story;
 }
 
-/** Return the first of 300 seeds that breaks a law in another version of the chart. */
-export async function firstBreach(law, Drawing, first) {
-  for (let seed = first; seed < first + 300; seed++) if ((await verdictsOn(storyOf(seed), [law], Drawing))[law].includes(false)) return seed;
-  return undefined;
+export const laws = () => Object.keys(LAWS);
+
+/** Plant a law's fault. Return the first of 500 stories that breaks the law then, or null. */
+export async function findFault(law, { isShrunk } = {}) {
+  const Faulty = await chartWith(FAULTS[law]);
+  for (let seed = 0; seed < 500; seed++) {
+    const story = storyOf(seed);
+    if ((await verdictsOn(story, [law], Faulty))[law].includes(false)) return isShrunk ? shrunk(story, law, Faulty) : story;
+  }
+  return null;
 }
 
 /** Return for each law how many cases it has `decided`, the seeds that have `broken` it, and the first of them as a small `example`. */
@@ -60,13 +66,4 @@ export async function search(count, first = 0) {
     each.example = [`seed ${each.broken[0]}, gap: ${gap}`, ...facts.map((fact) => `given ${JSON.stringify(fact)}`), `shown ${screen.text}`].join('\n    ');
   }
   return found;
-}
-
-if (process.argv[1] === fileURLToPath(import.meta.url)) {
-  const [count = 20_000, first = 0] = process.argv.slice(2).map(Number);
-  for (const { law, decided, broken, example } of await search(count, first)) {
-    console.log(`${broken.length ? `BROKEN in ${broken.length} charts` : decided ? 'holds' : 'NEVER APPLIED'}: ${law} (${decided} cases)`);
-    if (broken.length) console.log(`    ${example}`);
-    if (broken.length || !decided) process.exitCode = 1;
-  }
 }
