@@ -9,6 +9,7 @@ from html import escape
 from http import HTTPStatus
 from http.client import HTTPResponse
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from typing import Any
 
 import click
@@ -69,6 +70,7 @@ _BODY_BYTES_MAX = 64 << 20
 _CODE_BYTES_MAX = 256
 _PIECE_BYTES = 64 * 1024
 _IDLE_S = 60.0
+_MANUAL = "/docs/"
 _SENT_ON = ("Accept", "Accept-Encoding", "CareTrace-Office", "Content-Type", "If-None-Match", "Last-Event-ID", "Range")
 # These headers belong to one connection, or are replaced here.
 _NOT_RETURNED = {"connection", "keep-alive", "transfer-encoding", "server", "date"}
@@ -108,6 +110,13 @@ def relayed_answers(home: Home, node: Node) -> Answers:
         return {"findings": list(examine(home, lambda: node.get("/v1/status", Json)))}
 
     return {"/doctor": doctor}
+
+
+def manual_page(name: str) -> bytes | None:
+    """Return a page of the manual, such as ``operating/network.md``, from a checkout or from the installed package."""
+    folders = (Path(__file__).resolve().parents[2] / "docs", Path(sys.prefix) / "share" / "doc" / "caretrace")
+    pages = (page for folder in folders for page in folder.rglob("*.md") if page.relative_to(folder).as_posix() == name)
+    return next(map(Path.read_bytes, pages), None)
 
 
 class Relay(ThreadingHTTPServer):
@@ -196,8 +205,16 @@ class RelayRequest(BaseHTTPRequestHandler):
         own = self.server.answers.get(self.path) if self.command == "GET" else None
         if own:
             self._send(200, "application/json", msgspec.json.encode(own()), {})
+        elif self.command == "GET" and self.path.startswith(_MANUAL):
+            self._send_manual()
         else:
             self._pass_on()
+
+    def _send_manual(self) -> None:
+        if page := manual_page(self.path.removeprefix(_MANUAL)):
+            self._send(200, "text/plain; charset=utf-8", page, {})
+        else:
+            self._refuse(404, "web.no_page", "This page of the manual is not installed on this machine.")
 
     def sent_on(self) -> dict[str, str]:
         """Return those headers of the browser that the node gets unchanged."""

@@ -68,6 +68,10 @@ def test_the_printed_address_opens_the_node_once(opened: tuple[Browser, str]) ->
     assert json.loads(problem)["code"] == "bytes.malformed"
     assert {"HttpOnly", "SameSite=Strict"} <= set(headers["Set-Cookie"].split("; "))
 
+    # The advice on the network's page links to the manual.
+    assert signed_in.ask("GET", "/docs/operating/network.md")[2].startswith(b"# ")
+    assert {signed_in.ask("GET", f"/docs/{name}")[0] for name in ("none.md", "conf.py", "../README.md")} == {404}
+
     # The pages see only what concerns their hospital, whatever the browser asks for.
     _, limited, _ = signed_in.ask("GET", "/v1/audit/network", **{"CareTrace-Viewer": "all"})
     assert limited["caretrace-only-for"] == "north"

@@ -2,7 +2,8 @@
 import assert from 'node:assert/strict';
 import test from 'node:test';
 
-import './document.mjs';
+import { drawn } from './document.mjs';
+import { withLinks } from '../../../node/web/pages/network/duties.js';
 import { deedsOf, HOUR_MS, minutesOf, seriesOf } from '../../../node/web/pages/network/figures.js';
 import { membersOf, ringOf, verdictOf } from '../../../node/web/pages/network/members.js';
 
@@ -98,4 +99,11 @@ test('the search takes a block as the pages write it, and how a transaction begi
   assert.deepEqual(await find('123456789012'), ['transaction', ids[2]]);
   await assert.rejects(find('abcdef'), { code: 'lookup.ambiguous' });
   await assert.rejects(find('Pia'), { code: 'lookup.malformed' });
+});
+
+test('advice links to the pages of the manual that it names', () => {
+  const advice = 'see docs/operating/repair.md, A full disk; then upgrade (docs/upgrading.md)';
+  const page = drawn(withLinks(advice));
+  assert.equal(page.wording, advice);
+  assert.deepEqual(page.all('a').map((link) => link.getAttribute('href')), ['/docs/operating/repair.md#:~:text=%23%20A%20full%20disk', '/docs/upgrading.md']);
 });

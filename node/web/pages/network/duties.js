@@ -1,6 +1,6 @@
 // What an operator may have to act on: the findings of `caretrace doctor`, proposals, evidence, and each member's details.
 import { get, getAll } from '../../js/node.js';
-import { number, time, words } from '../../words/words.js';
+import { number, time, words, wordsWith } from '../../words/words.js';
 import { live } from '../live.js';
 import { html, omitted } from '../template.js';
 import { troubleWords } from '../view.js';
@@ -15,6 +15,15 @@ const EVERY_MS = 5000;
 const EXAMINE_EVERY_MS = 300_000;
 const COLUMNS = ['member', 'role', 'state'];
 
+/**
+ * Link the pages of the manual that some advice names. `caretrace web` serves them as text, in which a browser finds the heading.
+ * @param {string} advice
+ */
+export const withLinks = (advice) => advice.split(/((?<![\w/])docs\/[\w/-]+\.md(?:, [A-Z][\w' ]*)?)/).map((piece, place) => {
+  const [page, heading] = piece.split(', ');
+  return place % 2 ? html`<a href="/${page}${heading ? `#:~:text=${encodeURIComponent(`# ${heading}`)}` : ''}" target="_blank">${piece}</a>` : piece;
+});
+
 /** @param {Examination} examination */
 function problems({ findings, error }) {
   if (error) return html`<p class="net-refused">${troubleWords(error)}</p>`;
@@ -22,8 +31,8 @@ function problems({ findings, error }) {
   const found = findings.filter(({ state }) => state !== 'good');
   if (!found.length) return html`<p class="soft">${words('network.noProblems', { count: findings.length })}</p>`;
   return html`<ul class="lines">${found.map((each) => html`<li data-state=${each.state}><div>
-    <p lang="en"><strong>${each.subject}</strong>: ${each.detail}</p>
-    ${each.try_this ? html`<p class="soft">${words('network.try', { what: each.try_this })}</p>` : omitted}</div></li>`)}</ul>`;
+    <p lang="en"><strong>${each.subject}</strong>: ${withLinks(each.detail)}</p>
+    ${each.try_this ? html`<p class="soft">${wordsWith('network.try', { what: withLinks(each.try_this) })}</p>` : omitted}</div></li>`)}</ul>`;
 }
 
 /**
