@@ -103,6 +103,18 @@ def test_root_adds_a_backup_that_the_service_which_makes_them_can_read(place: Pa
         assert not_of_service(backups) == []
 
 
+@only_for_root
+def test_root_restores_into_the_empty_folder_of_a_service_and_gives_it_all_files(place: Path) -> None:
+    answer_of(caretrace("backup", "create", "b", "--to", cheap_key(place), "--home", "north", "--json", folder=place))
+    (place / "other").mkdir()
+    os.chown(place / "other", SERVICE, SERVICE)
+
+    key = ("--key", "backup.key", "--passphrase-file", "secret")
+    restored = answer_of(caretrace("restore", "b", *key, "--home", "other", "--json", folder=place))
+
+    assert (restored["next"]["start"], not_of_service(place / "other")) == ("systemctl enable --now caretrace", [])
+
+
 def test_the_key_of_backups_is_sealed_private_and_never_overwritten(place: Path) -> None:
     recipient = new_key(place, SEALED)
     content = (place / "backup.key").read_bytes()

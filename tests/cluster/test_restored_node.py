@@ -1,5 +1,6 @@
 """A hospital loses the disk of its node, and makes a new one of last night's backup, in a network that went on."""
 
+import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,12 +10,13 @@ import pytest
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
 from caretrace.keys.keyfile import load_key_file, seal_anew
+from cli.commands.restore.ownership import give_home
+from node.config import Home
+from tests.support.homes_of_others import SERVICE
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.stored import rows_in
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
-
-"""The files of data keys, and not the folder's marker."""
 
 
 @pytest.fixture(scope="module")
@@ -100,12 +102,17 @@ def test_one_command_brings_a_home_back_with_its_vote_and_lists_what_is_lost(
     lost = network.ask(*add)["record"]
     network.kill("west")
     shutil.rmtree(home)
+    # As the Debian package leaves it on a new machine, if the test may do that.
+    home.mkdir(mode=0o700)
+    os.chown(home, owner := os.geteuid() or SERVICE, -1)
     cold = str(network.folder / "cold" / "west-organisation.key")
     command = ("restore", backups, "--key", key, "--home", str(home), "--organisation-key", cold)
 
     refused = network.run(*command, "--node-passphrase-file", str(tmp_path / "wrong"))
     answer = network.ask(*command, "--node-passphrase-file", str(tmp_path / "passphrase"), exit_code=6)
 
+    assert {path.lstat().st_uid for path in (home, *home.rglob("*"))} == {owner}
+    give_home(Home(home), (os.geteuid(), os.getegid()))
     for path in home.glob("keys/*.key"):
         file = load_key_file(path)
         seal_anew(file, file.open_secrets(b"correct horse"), None)

@@ -21,6 +21,7 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, Node, as_answer, part_of
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
+from cli.commands.restore.ownership import give_home, other_owner
 from cli.commands.status import LOSSES
 from cli.passphrases import Passphrases
 from cli.running import last_ending
@@ -35,12 +36,16 @@ _COMMAND = (sys.executable, "-P", "-m", "cli.main")
 
 
 class Begun(msgspec.Struct, frozen=True):
-    """What a second call needs to continue: the restored set, its node key, and what that set lacked."""
+    """What a second call needs to continue: the restored set, its node key, and what that set lacked.
+
+    ``owner`` has the user and the group of a home that root has borrowed from a service.
+    """
 
     backup: str
     node_key: str
     ciphertexts: int
     missing: dict[str, str]
+    owner: tuple[int, int] | None = None
 
 
 class Recovered(NamedTuple):
@@ -58,9 +63,12 @@ def find_begun(home: Home) -> Begun | None:
 
 
 def begin(home: Home, backup: str, ciphertexts: int, missing: dict[str, str]) -> Begun:
-    """Note that a home was just restored."""
-    begun = Begun(backup, load_key_file(home.key_file).public["node"].hex(), ciphertexts, missing)
+    """Note that a home was just restored. Root borrows it, because it may run a node only in a home of its own."""
+    owner = other_owner(home)
+    begun = Begun(backup, load_key_file(home.key_file).public["node"].hex(), ciphertexts, missing, owner)
     write_private(_note_file(home), msgspec.json.encode(begun), replace=True)
+    if owner:
+        os.chown(home.path, 0, 0)
     return begun
 
 
@@ -98,6 +106,8 @@ def recover(home: Home, begun: Begun, own: bytes | None, key: Path, of_key: byte
         if duty.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing"}:
             lost[duty.what] = duty.do
     _note_file(home).unlink()
+    if begun.owner:
+        give_home(home, begun.owner)
     return Recovered(checked.restored, begun.missing | lost)
 
 

@@ -13,6 +13,7 @@ from caretrace.client.errors import usage_error
 from caretrace.keys.private_file import write_private
 from cli.command import Answer, Verb
 from cli.commands.backup import answer_with_damage
+from cli.commands.restore.ownership import give_home, other_owner
 from cli.home import as_owner, home_option, running_pid
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase
 from cli.passphrases import Passphrases
@@ -79,8 +80,10 @@ def restore(
         sources = Passphrases(of_cold, "--organisation-passphrase-file"), Passphrases(own, "--node-passphrase-file")
         return _recover(backups, chosen, identities, place, cold, *sources)
     restored = _restore_home(backups, chosen, identities, place)
+    if owner := other_owner(place):
+        give_home(place, owner)
     rekey = f"caretrace members rekey {home_option(place.path)} --key {restored.member}-organisation.key"
-    next_steps = {"start": f"caretrace start {home_option(place.path)}", "rekey": rekey}
+    next_steps = {"start": _start_command(place), "rekey": rekey}
     fields = {
         "backup": chosen,
         "member": restored.member,
@@ -97,6 +100,10 @@ def restore(
         mend = f"caretrace vault verify --backup {shlex.quote(str(folder / 'vault'))} {home_option(place.path)}"
         words += f"\nThen look for the missing records in the ciphertext of older backups: {mend}"
     return answer_with_damage("The home is restored.", fields, missing | restored.missing_files, words)
+
+
+def _start_command(home: Home) -> str:
+    return "systemctl enable --now caretrace" if other_owner(home) else f"caretrace start {home_option(home.path)}"
 
 
 def _restore_home(backups: Backups, name: str, identities: Sequence[Identity], home: Home) -> RestoredHome:
@@ -125,12 +132,12 @@ def _recover(
     member = load_config(home, os.environ).name
     own = recovery.passphrase_of([home.key_file, *home.retired_key_files], f"the node {member}", of_node)
     fetched, lost = recovery.recover(home, begun, own, cold, cold_passphrase)
-    start = f"caretrace start {home_option(home.path)}"
+    start = _start_command(home)
     fields = {"backup": begun.backup, "member": member, "home": str(home.path), "ciphertexts": begun.ciphertexts}
     since = datetime.strptime(begun.backup, TIME_FORMAT).replace(tzinfo=UTC)
     words = (
-        f"Also lost, and not on the ledger, is what came after {since:%Y-%m-%d %H:%M} UTC: lines of the access log, "
-        "patients' names and numbers, new keys of labels and of staff, and goods that have arrived.\n"
+        f"The backup is from {since:%Y-%m-%d %H:%M} UTC. The node cannot list these later losses: lines of the access "
+        "log,\npatients' names and numbers, new keys of labels and of staff, and goods that have arrived.\n"
         f"The node has new keys, and is stopped. Start it, and make a backup: {start}"
     )
     return answer_with_damage(

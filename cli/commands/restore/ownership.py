@@ -1,0 +1,19 @@
+"""Gives a home that root has restored to its service. The Debian package creates the empty folder for that user."""
+
+import os
+
+from node.config import Home
+
+
+def other_owner(home: Home) -> tuple[int, int] | None:
+    """Return the user and the group of a home's folder, if root runs this command in the home of somebody else."""
+    found = home.path.stat()
+    return (found.st_uid, found.st_gid) if os.geteuid() == 0 and found.st_uid != 0 else None
+
+
+def give_home(home: Home, owner: tuple[int, int]) -> None:
+    """Give everything in a home to a user and a group. This follows no link in it."""
+    for _, _, files, folder in os.fwalk(home.path.resolve(), topdown=False):
+        for name in files:
+            os.chown(name, *owner, dir_fd=folder, follow_symlinks=False)
+        os.chown(folder, *owner)
