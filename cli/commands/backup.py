@@ -104,7 +104,8 @@ def create(
     it again. If the home has a missing or damaged file, the command names it, backs up the rest, and
     ends with exit code 6.
 
-    With --thin, only the first backup of a day copies and checks a large log completely. The others copy its changes.
+    With --thin, only the first backup of a day copies a large log completely. The others copy its changes, and the
+    first of each hour checks it.
 
     Old backups contain the keys of records that were erased since: delete them within weeks.
     """

@@ -156,6 +156,18 @@ def opened_line(line: bytes, encryption_secrets: Sequence[bytes]) -> bytes:
     return line
 
 
+def is_intact(line: bytes, encryption_secrets: Sequence[bytes]) -> bool:
+    """Tell whether a line has a whole entry, and is found by that entry's login or time."""
+    entry = opened_line(line, encryption_secrets)
+    try:
+        envelope = msgspec.json.decode(line, type=_Envelope)
+        if envelope.time_s:
+            return msgspec.json.decode(entry, type=Signature).time_s == envelope.time_s
+        return msgspec.json.decode(entry, type=Proof).login == envelope.login
+    except ValueError:
+        return False
+
+
 def seal_journals(folder: Path, encryption_key: bytes) -> None:
     """Seal all plain entries."""
     for path in folder.glob("*.jsonl"):

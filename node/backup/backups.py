@@ -110,8 +110,7 @@ def create(
         VaultUnreachableError: a disk failed. What was copied is kept, and is not copied again.
     """
     name = now.strftime(TIME_FORMAT)
-    for keys in (home.key_file, *home.retired_key_files):
-        load_key_file(keys)
+    load_key_file(home.key_file)
     _check_mounted(home, config)
     place = StorePlace.of(home, config)
     # The migration waits, so that no file becomes a row between the copies of both.
@@ -148,8 +147,7 @@ def _write_set(
     name, place = now.strftime(TIME_FORMAT), StorePlace.of(home, config)
     logs = SharedFiles(backups, name, recipients, now.timestamp(), home.key_file.read_bytes() if is_frequent else None)
     # Files, then rows, then ciphertext: a file may become a row, and a key has its ciphertext already.
-    lost = Inventory(home, config).lost(f"{now:%Y-%m}")
-    lacks = {name_in_archive(each): "it is missing, or was replaced by another file" for each in lost}
+    lacks = _unusable_files(Inventory(home, config), now)
     write = partial(write_archive, home=home, config=config, shared=logs, lacks=lacks)
     digest, size_bytes = _seal_home(backups.sealed_file(name), recipients, write)
     stored = None if is_unused(place) else copy_store(place, backups, recipients)
@@ -185,6 +183,14 @@ def _write_set(
         expired=(),
         slot=slot,
     )
+
+
+def _unusable_files(inventory: Inventory, now: datetime) -> dict[str, str]:
+    """Return lost files and damaged keys by their names in an archive. Databases are checked when they are copied."""
+    keys = [name for name, _ in inventory.files() if name.startswith("keys/")]
+    found = dict.fromkeys(inventory.lost(f"{now:%Y-%m}"), "it is missing, or was replaced by another file")
+    found |= dict.fromkeys(inventory.damaged(keys), "it is damaged")
+    return {name_in_archive(name): why for name, why in found.items()}
 
 
 def _check_mounted(home: Home, config: Config) -> None:
@@ -496,6 +502,8 @@ def restore_file(
     path, chosen = Inventory(home, config).path_of(name), backups.last_with(entry, newest)
     if kind_of_file(name) is None or ".." in name or chosen is None:
         raise BackupError("backup.not_found", f"no backup has a file {name}: type a name that caretrace health shows")
+    if path == home.key_file and path.exists() and not Inventory(home, config).damaged([name]):
+        raise BackupError("backup.not_found", f"{name} is intact, and a backup may have older keys: it stays")
     _check_mounted(home, config)
     make_folder(path.parent)
     with TemporaryDirectory(prefix=SCRATCH, dir=path.parent) as scratch:

@@ -2,6 +2,7 @@
 
 A file's first part is a checked copy of all of it. An unchanged month needs only that. Frequent backups add parts with
 the changed pages of a large file, and begin again each day: so the sets that outlive thinning need no changes.
+SQLite can only check a whole file, so only the first backup of each hour checks the changes.
 """
 
 import errno
@@ -66,8 +67,10 @@ class SharedFiles:
         self._salt = sha256(msgspec.json.encode([secret, self._sealed_to])).digest() if secret else b""
         self._chains: list[list[str]] = []
         self._earlier: list[str] = []
+        today = [each for each in backups.names() if each[:8] == name[:8]]
+        self._is_first_of_hour = not any(each[:11] == name[:11] for each in today)
         with suppress(BackupError):  # A damaged list is named when the new set is complete.
-            self._earlier = _parts_of(backups, [each for each in backups.names() if each[:8] == name[:8]][-1:])
+            self._earlier = _parts_of(backups, today[-1:])
 
     def keep(self, source: Path, entry: str) -> list[str]:
         """Return the parts of a file, whose name in an archive is ``entry``; none if it belongs into the set itself.
@@ -114,7 +117,7 @@ class SharedFiles:
         before = self._find_digests(chain[-1]) if chain else b""
         if not before or not all(_find_checksum(self._path(name)) for name in chain):
             return []
-        with frozen(source) as file:
+        with (checked_copy if self._is_first_of_hour else frozen)(source) as file:
             size_bytes = length_of(file)
             digests = self._digests(file, size_bytes)
             offsets = changed_offsets(before, digests)

@@ -862,6 +862,10 @@ class SearchNotes:
         except OSError as error:
             raise NoteError(f"the node cannot change the notes in {path}: {error.strerror}") from None
 
+    def is_intact(self, line: bytes) -> bool:
+        """Tell whether a line of one of the ``files`` opens."""
+        return self._opened(line) is not None
+
     def identity(self, line: bytes) -> object:
         """Return what tells the line of a search from others, also after a ``rewrite``."""
         note = self._opened(line)
@@ -872,7 +876,8 @@ class SearchNotes:
 
     def _opened(self, line: bytes) -> SearchNote | None:
         try:
-            content = open_at_rest(self._custodian.encryption_secrets, b64decode(line), _NOTE_SUBJECT)
+            sealed = b64decode(line, validate=True)  # Otherwise a damaged line break would hide the next note.
+            content = open_at_rest(self._custodian.encryption_secrets, sealed, _NOTE_SUBJECT)
             return msgspec.msgpack.decode(content, type=SearchNote)
         except (SealError, ValueError):
             return None

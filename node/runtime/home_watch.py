@@ -1,13 +1,14 @@
 """Looks for everything that a home has lost apart from records, which ``node.records.sampling`` looks for.
 
-It compares the files with their inventory every 15 seconds. At each start and once a day, it reads all databases and
-all rows of the store.
+It compares the files with their inventory every 15 seconds. At each start and once a day, it reads all files and all
+rows of the store.
 """
 
 import logging
 import shutil
 import sqlite3
-from collections.abc import Iterable
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 from typing import TypeVar
@@ -15,14 +16,17 @@ from typing import TypeVar
 import trio
 
 from node.access_log.files import month_of
+from node.access_log.login_journal import is_intact
 from node.config import Home
 from node.member.threads import in_thread
 from node.people.key_boxes import KeyBoxStore
+from node.people.patient_names import SearchNotes
 from node.runtime.parts import Parts, wall_ms
 from node.runtime.store_watch import CHECK_EVERY_S, StoreWatch
 from node.supply_chain.lost_goods import LostGoods
 from node.vault.errors import DataKeyDamagedError, VaultError
 from node.vault.inventory import Inventory, Loss, restore_advice
+from node.vault.line_files import read_lines
 from node.vault.mounts import written_folders
 from node.vault.rows import BLOB, INDEX, RECORD, tags_of
 from node.vault.store import ROWS_AT_ONCE
@@ -47,9 +51,11 @@ class HomeWatch:
         """Compare the files with their inventory once, so that the node never reports a lost file as good."""
         self._parts = parts
         self._inventory = Inventory(home, parts.config)
-        self._folders = written_folders(home, parts.config)
+        self._folders = written_folders(home, parts.config) | {"store": parts.store.place.database.parent}
         self._boxes = KeyBoxStore(home.key_boxes_file, parts.store)
         self._goods = LostGoods(parts.config.name, parts.trade.book, parts.trade.serials)
+        self._searches = SearchNotes(home.logins_folder, parts.custodian)
+        self._damaged_lines = Counter[str]()
         self._damaged_rows: dict[bytes, int] = {}
         self._damaged_files: dict[str, Loss] = {}
         self._incomplete: list[Loss] = []
@@ -90,7 +96,16 @@ class HomeWatch:
         self.losses = losses
 
     async def read_all(self) -> None:
-        """Read all databases and rows. Build the index of the key boxes again if it lacks something."""
+        """Read all files, and all rows of the store."""
+        await self.read_databases_and_keys()
+        self._damaged_lines = Counter(await _slowly(self._check_lines()))
+        with suppress(VaultError):
+            rows = ((tag, slot) if not row else None for slot, tag, row in self._parts.store.scan())
+            self._damaged_rows = {tag: slot for tag, slot in await _slowly(rows) if tag[:4] not in _CHECKED_ELSEWHERE}
+        await self.look()
+
+    async def read_databases_and_keys(self) -> None:
+        """Read the files that a backup checks too. Build the index of the key boxes again if it lacks something."""
         self._damaged_files = await in_thread(self._inventory.damaged, reads_only=True)
         with suppress(VaultError):  # Readiness names a store that cannot be used.
             if self._boxes.path.name in self._damaged_files:
@@ -98,10 +113,24 @@ class HomeWatch:
             await _slowly(self._boxes.complete_index())
         self._incomplete = await in_thread(self._find_incomplete, reads_only=True)
         await self.look()
-        with suppress(VaultError):
-            rows = ((tag, slot) if not row else None for slot, tag, row in self._parts.store.scan())
-            self._damaged_rows = {tag: slot for tag, slot in await _slowly(rows) if tag[:4] not in _CHECKED_ELSEWHERE}
-        await self.look()
+
+    def _check_lines(self) -> Iterator[str | None]:
+        """Open each line of the journals and the notes of searches. Yield the name of its file if it is damaged."""
+        secrets = self._parts.custodian.encryption_secrets
+        for name in [name for name, kind in self._inventory.files() if kind.form == "lines"]:
+            try:
+                for line in read_lines(self._inventory.path_of(name)):
+                    opens = is_intact(line, secrets) if name.endswith(".jsonl") else self._searches.is_intact(line)
+                    yield None if opens else name
+            except FileNotFoundError:
+                continue  # The inventory names it.
+            except OSError:
+                yield name
+
+    def _in_lines(self) -> Iterator[Loss]:
+        for name, count in self._damaged_lines.items():
+            what = f"{name} has lines that are damaged, or that a full disk has cut off: {count}"
+            yield Loss(f"{name} lines {count}", what, f"{restore_advice(name)} --set BACKUP-BEFORE-THE-DAMAGE")
 
     def _update_inventory(self) -> dict[str, Loss]:
         return self._inventory.update(month_of(wall_ms()))
@@ -110,7 +139,7 @@ class HomeWatch:
         if self._damaged_files:
             self._damaged_files = self._inventory.damaged(self._damaged_files)
         files = self._update_inventory() | self._damaged_files
-        losses = [*files.values(), *self._incomplete, *self._in_store(), *self._full_disks()]
+        losses = [*files.values(), *self._incomplete, *self._in_lines(), *self._in_store(), *self._full_disks()]
         accepted = self._inventory.accepted()
         if not self._parts.trade_problem and not any(name.startswith("trade/") for name in self._damaged_files):
             with suppress(sqlite3.Error):  # The daily check names the file.

@@ -7,7 +7,7 @@ a number that only grows. All calls block on the disk.
 
 import logging
 import sqlite3
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from hashlib import sha256
@@ -16,8 +16,10 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from caretrace.keys.keyfile import KeyFileDamagedError, KeyFileError, load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.codec import DecodeError
+from caretrace.protocol.genesis import GenesisError, load_file
 from caretrace.protocol.ids import IdKind
 from node.config import Config, Home
 from node.vault.folder import PART
@@ -46,6 +48,7 @@ class FileKind(NamedTuple):
         form: a ``fixed`` file never changes, a ``plain`` one may, and one of ``lines`` never loses a line.
         returns: whether the node makes such a file again without a backup. Then only damage needs the operator.
         growth: a query for a number that never falls, by which an old copy of a database is noticed.
+        is_intact: checks the content of a file that is no database.
     """
 
     pattern: str
@@ -53,6 +56,35 @@ class FileKind(NamedTuple):
     form: Literal["database", "fixed", "plain", "lines"] = "database"
     returns: bool = False
     growth: str = ""
+    is_intact: Callable[[Path], bool] = lambda _: True
+
+
+def _is_key_file(path: Path) -> bool:
+    try:
+        load_key_file(path)
+    except KeyFileError as error:
+        return not isinstance(error, KeyFileDamagedError)
+    return True
+
+
+def _is_private_key(path: Path) -> bool:
+    # Imported late: most homes have no such key.
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+    try:
+        load_pem_private_key(path.read_bytes(), None)
+    except (TypeError, ValueError, UnsupportedAlgorithm):
+        return False
+    return True
+
+
+def _is_genesis(path: Path) -> bool:
+    try:
+        load_file(path.read_bytes())
+    except GenesisError:
+        return False
+    return True
 
 
 KINDS = (
@@ -68,8 +100,11 @@ KINDS = (
     FileKind("mail.db", "patients' e-mail addresses", growth="SELECT seq FROM sqlite_sequence WHERE name = 'notes'"),
     FileKind("key_boxes.db", "the index of patients' sealed keys", returns=True),
     FileKind("tombstones.db", "the notes of forgotten patients", returns=True),
-    FileKind("keys/retired-*.key", "the key of earlier records", "plain"),
-    FileKind("keys/source.pem", "the key for the EHR", "plain"),
+    FileKind("genesis.json", "the founding of the network", "plain", is_intact=_is_genesis),
+    FileKind("keys/node.key", "the keys that the node needs to start", "plain", is_intact=_is_key_file),
+    FileKind("keys/retired-*.key", "the key of earlier records", "plain", is_intact=_is_key_file),
+    FileKind("keys/source.pem", "the key for the EHR", "plain", is_intact=_is_private_key),
+    FileKind("keys/source-es384.pem", "the second key for the EHR", "plain", is_intact=_is_private_key),
     FileKind("logins/" + "[0-9a-f]" * 64, "the keys of a member of staff", "fixed"),
     FileKind("staff/*", "a member's list of staff", "plain"),
     FileKind("logins/*.jsonl", "a month of proofs of logins", "lines"),
@@ -158,10 +193,10 @@ class Inventory:
             self._listed = listed
 
     def damaged(self, names: Iterable[str] | None = None) -> dict[str, Loss]:
-        """Read all databases completely, or some of them. Return the damaged ones by name."""
+        """Read all databases and keys completely, or some of them. Return the damaged ones by name."""
         found = {}
         for name, kind in self.files():
-            if kind.form == "database" and (names is None or name in names) and (why := self._damage_of(name)):
+            if (names is None or name in names) and (why := self._damage_of(name, kind)):
                 again = "stop the node, and remove the file; the node makes it again"
                 what = f"{name} is damaged ({why}); it holds {kind.content}"
                 found[name] = Loss("", what, again if kind.returns else restore_advice(name))
@@ -212,9 +247,15 @@ class Inventory:
             return None  # ``damaged`` says why.
         return known[1]
 
-    def _damage_of(self, name: str) -> str:
+    def _damage_of(self, name: str, kind: FileKind) -> str:
         try:
-            return damage_of(self.path_of(name))
+            if kind.form == "database":
+                return damage_of(self.path_of(name))
+            return "" if kind.is_intact(self.path_of(name)) else "its content is invalid"
+        except FileNotFoundError:
+            return ""
+        except OSError as error:
+            return str(error.strerror)
         except sqlite3.Error as error:
             is_busy = error.sqlite_errorcode & 0xFF in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED)
             return "" if is_busy or not self.path_of(name).exists() else str(error)

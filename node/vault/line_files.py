@@ -1,6 +1,7 @@
-"""Changes lines in the files that otherwise only grow: the journals of logins, and the notes of searches."""
+"""Reads and changes lines in the files that otherwise only grow: the journals of logins, and the notes of searches."""
 
-from collections.abc import Callable
+import os
+from collections.abc import Callable, Iterator
 from functools import cache
 from pathlib import Path
 from threading import Lock
@@ -9,6 +10,16 @@ from caretrace.keys.private_file import write_private
 
 APPENDING = Lock()
 """Each thread that appends to such a file holds this lock, so that a rewrite loses no line."""
+
+
+def read_lines(path: Path) -> Iterator[bytes]:
+    """Yield the lines that a file has now, without one that is being appended. This blocks on the disk."""
+    with path.open("rb") as file:
+        with APPENDING:
+            end = os.fstat(file.fileno()).st_size
+        while line := file.readline(end - file.tell()):
+            if line := line.strip():
+                yield line
 
 
 def rewrite_lines(path: Path, change: Callable[[bytes], bytes]) -> None:

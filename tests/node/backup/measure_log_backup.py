@@ -2,6 +2,7 @@
 
 The month has that many lines of 30,000 patients, written by SQL. Before each backup 1,000 more arrive, as in five
 minutes of a large hospital. The time is processor time of the whole command. At the end, the month is restored.
+The first backup of an hour also makes a checked copy, which is measured alone.
 """
 
 import sys
@@ -10,10 +11,12 @@ from datetime import UTC, datetime
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
+from time import process_time
 
 from node.access_log.files import MONTH_SCHEMA
 from node.backup.backups import restore
 from node.backup.sets import Backups
+from node.backup.snapshots import checked_copy
 from node.config import Home
 from storage.sqlite import number_in
 from tests.node.backup.measure_backup import IDENTITY, TURNS, back_up, fill
@@ -40,6 +43,9 @@ def main(folder: Path, lines: int) -> None:
     for name, some in (("first of a day", turns[:1]), ("later ones", turns[1:])):
         seconds, size_bytes = map(median, zip(*some, strict=True))
         sys.stdout.write(f"{name}: {seconds:.1f} s, {size_bytes / 1e6:.1f} MB\n")
+    began_s = process_time()
+    with checked_copy(folder / "north" / month):
+        sys.stdout.write(f"first of an hour: {process_time() - began_s:.1f} s more\n")
     assert not restore(backups, backups.newest(), [IDENTITY], Home(folder / "new"), ignored).missing_files
     assert number_in(folder / "new" / month, "SELECT count(*) FROM lines") == lines + NEW * TURNS
 

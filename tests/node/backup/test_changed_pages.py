@@ -93,7 +93,7 @@ def test_each_backup_has_the_lines_of_its_time_whatever_has_changed(north: Loggi
     made = []
     for change in [*random.Random(order).sample(changes, len(changes)), "VACUUM"]:
         north.log.executescript(change)
-        made.append((north.own_backup(), lines_in(north.path)))
+        made.append((north.own_backup(50), lines_in(north.path)))  # The third is the first of an hour.
 
     assert all(north.restored(backup) == (lines, []) for backup, lines in made)
 
@@ -167,19 +167,19 @@ def test_a_damaged_part_is_named_and_the_lines_before_it_are_restored(north: Log
     assert (len(lines), missing, [*north.bad()]) == (2001, [f"log/{third.name}"], missing)
 
 
-def test_damage_of_the_home_does_not_come_back_from_a_backup(north: Logging) -> None:
+def test_damage_of_the_home_is_named_within_an_hour_and_does_not_come_back_from_a_backup(north: Logging) -> None:
     north.own_backup()
     north.note(1)
     north.own_backup()
     north.log.close()
     flip(north.path, 50 * PAGE_BYTES)
     names = [f"log/{north.parts(north.own_backup())[-1].name}"]
-    not_opening, next_day = north.not_opening(), north.own_backup(DAY_MINUTES)
+    not_opening, next_hour = north.not_opening(), north.own_backup(45)
 
     config = load_config(north.home, {})
-    *_, missing = restore_file(north.backups, next_day.name, [north.identity], north.home, config, MONTH)
+    *_, missing = restore_file(north.backups, next_hour.name, [north.identity], north.home, config, MONTH)
 
-    assert ([*not_opening], [*next_day.damaged], [*missing]) == (names, [MONTH], names)
+    assert ([*not_opening], [*next_hour.damaged], [*missing]) == (names, [MONTH], names)
     assert len(lines_in(north.path)) == 2001
 
 

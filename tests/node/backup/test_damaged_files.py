@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from caretrace.keys.keyfile import create_key_file, new_secrets
 from caretrace.protocol.ids import IdKind
 from node.backup.backups import restore_file
 from node.backup.sets import BackupError
@@ -92,6 +93,28 @@ def test_only_a_file_of_the_inventory_that_a_backup_has_is_put_back(north: Hospi
         restore_file(north.backups, made.name, [north.identity], north.home, load_config(north.home, {}), name)
 
     assert refused.value.code == "backup.not_found"
+
+
+def test_a_damaged_retired_key_stops_no_backup_and_comes_from_an_earlier_one(north: Hospital, tmp_path: Path) -> None:
+    name = "keys/retired-0123.key"
+    whole = create_key_file(north.home.path / name, "retired", new_secrets("retired"), None).path.read_bytes()
+    north.back_up()
+    flip(north.home.path / name, len(whole) // 2)
+
+    made = north.back_up(99)
+    north.restore(made.name, Home(tmp_path / "other"))
+
+    assert ([*made.damaged], (tmp_path / "other" / name).read_bytes()) == ([name], whole)
+
+
+@pytest.mark.parametrize("name", ["keys/node.key", "genesis.json"])
+def test_a_damaged_file_that_a_start_needs_is_put_back_alone(north: Hospital, name: str) -> None:
+    made, whole = north.back_up(), (north.home.path / name).read_bytes()
+    flip(north.home.path / name, len(whole) // 2)
+
+    restore_file(north.backups, made.name, [north.identity], north.home, load_config(north.home, {}), name)
+
+    assert (north.home.path / name).read_bytes() == whole
 
 
 def test_a_backup_names_the_records_that_only_the_ledger_knows_until_their_loss_is_accepted(north: Hospital) -> None:

@@ -8,12 +8,19 @@ from contextlib import asynccontextmanager, closing, contextmanager
 from fnmatch import fnmatchcase
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import patch
+from warnings import catch_warnings
 
+import msgspec
 import pytest
 import trio
 
+from caretrace.keys.did import encode_did
+from caretrace.keys.keyfile import create_key_file, new_secrets
 from node.access_log.files import month_of
 from node.access_log.lines import Line
+from node.access_log.login_journal import Proof, Signature, sealed_line
+from node.backup.sets import write_note
 from node.config import Config, Home
 from node.mail.mailer import Mailbox, MailStore, Note, Progress, Subscriber
 from node.people.key_boxes import KeyBoxStore
@@ -23,34 +30,35 @@ from node.runtime.home_watch import HomeWatch
 from node.runtime.ledger import OpenLedger, open_ledger
 from node.runtime.parts import Parts, wall_ms
 from node.runtime.status import NodeStatus
+from node.source import smart
 from node.vault.errors import VaultError
 from node.vault.inventory import ACCEPTED, KINDS, MISSING, Inventory, kind_of_file
 from node.vault.tombstones import TombstoneFile
 from storage.sqlite import FileDamagedError
 from tests.support.live_node import sealing_secret
+from tests.support.patience import PATIENCE_S
 from tests.support.small_ledger import of_member, service
 from tests.support.source_tree import ROOT
 from tests.support.stored import damage_row, flip
+from tests.support.vectors import vector_bytes
 from tests.support.wired_nodes import make_genesis
 
 GENESIS = make_genesis()
 CONFIG = Config(name="north", listen=("/ip4/127.0.0.1/tcp/0",))
 MONTH = f"own_log/{month_of(wall_ms())}"
 STORE, ROW_KEYS = "vault/store/store.db", "datakeys/caretrace.keys"
-PLAIN = [
-    "keys/retired-0123.key",
-    "keys/source.pem",
+WRITTEN_ONCE = [
+    *("genesis.json", "keys/node.key", "keys/retired-0123.key", "keys/source.pem", "keys/source-es384.pem"),
     f"logins/{'ab' * 32}",
-    "staff/east",
 ]
-LINES = ["logins/journal-2026-01.jsonl", "logins/searches-1970-01-01.sealed"]
+PLAIN = [*WRITTEN_ONCE, "staff/east"]
+LINES = ["logins/journal-2026-01.jsonl", "logins/searches-1970-01-01.sealed", "logins/offices-2026-01.jsonl"]
 DATABASES = [
     *("trade/book.db", "trade/events.db", "trade/serials.db", "own_log/people.db", MONTH),
     *("mail.db", "key_boxes.db", "tombstones.db"),
 ]
-HALVED = (".db", ".keys", ".jsonl", ".sealed")
 OTHERS = {
-    "config.toml genesis.json keys/node.key data/* network.invite network.recovery": "a start needs or checks them",
+    "config.toml data/* network.invite network.recovery": "a start needs or checks them",
     "card.json keys/appointed.json keys/members.json keys/node.next.key network.addresses": "the members have them",
     "*.used */caretrace-folder inventory.json backup.json older_programs.json restored": "notes about other files",
     "run run/* sent_mail adopted keys logins staff own_log": "temporary, or folders",
@@ -67,6 +75,18 @@ def parts_of(folder: Path) -> Iterator[Parts]:
         parts = Parts(Home(folder), CONFIG, GENESIS, keys, OpenLedger(ledger, None))
         with closing(parts.trade), closing(parts.capture), closing(parts.own_log), closing(parts.store):
             yield parts
+
+
+def set_up(home: Home) -> None:
+    """Write the files that never change."""
+    for folder in (home.key_file.parent, home.logins_folder):
+        folder.mkdir(parents=True)
+    home.genesis_file.write_bytes(vector_bytes("genesis.json"))
+    create_key_file(home.key_file, "node", new_secrets("node"), None)
+    create_key_file(home.path / "keys" / "retired-0123.key", "retired", new_secrets("retired"), None)
+    with patch.object(smart, "KEY_BITS", 1024), catch_warnings(action="ignore"):  # A real one is slow to check.
+        smart.create_keys(home.source_key_file)
+    (home.path / WRITTEN_ONCE[-1]).write_text("sealed keys")
 
 
 def use(folder: Path, number: int) -> None:
@@ -87,11 +107,11 @@ def use(folder: Path, number: int) -> None:
         parts.own_log.add([("kis|1", line)], wall_ms())
         parts.own_log.confirm(parts.own_log.prepare(number, wall_ms()).number, b"receipt")
         SearchNotes(home.logins_folder, parts.custodian).add(SearchNote(time_ms=0, who="ben", member="north"))
-    with (folder / LINES[0]).open("a") as journal:
-        journal.write("a proof\n")
-    for name in PLAIN:
-        (folder / name).parent.mkdir(exist_ok=True)
-        (folder / name).write_text("content")
+    signature = Signature(time_s=1, office="desk", sub="ben", name="", login="ab", method="", transaction="")
+    for name, entry in ((LINES[0], Proof(login="ab", key="cd", said="{}")), (LINES[2], signature)):
+        with (folder / name).open("ab") as journal:
+            journal.write(sealed_line(msgspec.json.encode(entry), parts.custodian.encryption_key) + b"\n")
+    (home.staff_folder / "east").write_text(f"list {number}")
     Inventory(home, CONFIG).update(month_of(wall_ms()))
 
 
@@ -99,7 +119,7 @@ def use(folder: Path, number: int) -> None:
 def homes(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A used ``home``, and an ``older`` copy of it."""
     folder = tmp_path_factory.mktemp("homes")
-    (folder / "home").mkdir()
+    set_up(Home(folder / "home"))
 
     async def fill() -> None:
         use(folder / "home", 0)
@@ -138,7 +158,7 @@ async def complaints(folder: Path) -> str:
 
 
 def cut(path: Path) -> None:
-    path.write_bytes(path.read_bytes()[: path.stat().st_size // 2] if path.suffix in HALVED else b"")
+    path.write_bytes(path.read_bytes()[: path.stat().st_size // 2])
 
 
 def change(path: Path) -> None:
@@ -162,16 +182,13 @@ NOTHING_LOST = {
     *((name, "set back") for name in ("trade/serials.db", "tombstones.db")),
     *(("key_boxes.db", damage) for damage in DAMAGES),  # The store has the boxes.
     (STORE, "changed"),
-}
-NOT_WATCHED = {
-    # Keys have only one version. An old list of staff is not noticed.
-    *((name, "set back") for name in PLAIN),
-    *((name, "changed") for name in PLAIN + LINES if kind_of_file(name).form != "fixed"),  # Their readers check them.
+    *((name, "set back") for name in WRITTEN_ONCE),
+    *(("staff/east", damage) for damage in ("cut", "changed", "set back")),  # The node fetches it again.
 }
 CASES = [(name, damage) for name in (*DATABASES, *PLAIN, *LINES, STORE, ROW_KEYS) for damage in DAMAGES]
 
 
-@pytest.mark.parametrize(("name", "damage"), [case for case in CASES if case not in NOT_WATCHED])
+@pytest.mark.parametrize(("name", "damage"), CASES)
 async def test_damage_costs_nothing_or_is_named(home: Path, homes: Path, name: str, damage: str) -> None:
     DAMAGES[damage](home / name, homes / "older" / name)
 
@@ -271,8 +288,46 @@ async def test_a_damaged_row_is_named_until_it_is_mended(home: Path, homes: Path
     assert ("vault verify --backup" in loss.do, watch.losses) == (True, [])
 
 
-async def test_a_full_disk_is_a_duty(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(home_watch, "shutil", SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=4096)))
+async def test_the_damage_that_a_backup_has_met_is_a_duty_without_the_daily_check(home: Path) -> None:
+    with parts_of(home) as parts:
+        status = NodeStatus(parts, Home(home))
+        change(home / "mail.db")
+        write_note(Home(home), wall_ms(), "record.damaged")
+        await status.duty_watch.read_notes()
+
+        assert [each.kind for each in status.duties() if "--file mail.db" in each.do] == ["files_damaged"]
+
+
+async def test_a_duty_names_each_patient_whose_exclusion_closes_more_after_a_loss(home: Path) -> None:
+    with_lost_record, with_lost_key = service("east").key, service("west").key
+    with parts_of(home) as parts:
+        parts.sampling.closed_in_doubt, parts.label_keys.outdated_rules = [with_lost_record], {with_lost_key}
+
+        named = [(each.kind, each.what.split()[-1]) for each in NodeStatus(parts, Home(home)).duties()]
+
+    assert named == [("closed_in_doubt", encode_did(each)) for each in (with_lost_record, with_lost_key)]
+
+
+async def test_a_running_node_moves_a_new_row_out_of_the_write_ahead_log(home: Path) -> None:
+    with parts_of(home) as parts, closing(sqlite3.connect(home / STORE)) as reader:
+        parts.data_keys.keep_known(b"later", b"a name")
+        (row,) = reader.execute("SELECT sealed FROM items ORDER BY slot DESC LIMIT 1").fetchone()
+        assert row not in (home / STORE).read_bytes()
+
+        with trio.fail_after(PATIENCE_S):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(HomeWatch(parts, Home(home)).run)
+                while row not in (home / STORE).read_bytes():  # noqa: ASYNC110
+                    await trio.sleep(0.05)
+                nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("full", ["vault", "vault/store", "datakeys"])
+async def test_a_full_disk_is_a_duty(home: Path, monkeypatch: pytest.MonkeyPatch, full: str) -> None:
+    def disk_usage(path: Path) -> SimpleNamespace:
+        return SimpleNamespace(free=4096 if path == home / full else 1 << 30)
+
+    monkeypatch.setattr(home_watch, "shutil", SimpleNamespace(disk_usage=disk_usage))
 
     with parts_of(home) as parts:
         status = NodeStatus(parts, Home(home))
