@@ -23,7 +23,7 @@ from cli.options import FILE, FOLDER, INPUT_FOLDER, new_passphrase, passphrase
 from cli.passphrases import Passphrases
 from cli.progress import Progress
 from cli.session import home_of
-from cli.summary import Mark, counted
+from cli.summary import Mark, counted, size
 from cli.times import AGO
 from node.backup import mirror
 from node.backup.backups import CreatedBackup, open_records
@@ -294,5 +294,16 @@ def answer_with_damage(sentence: str, fields: dict[str, Any], bad: dict[str, str
     listed = [{"name": name, "why": why} for name, why in bad.items()]
     done = Answer({"ok": not bad, **fields, "damaged": listed}, shown, exit_code=Exit.UNVERIFIED if bad else Exit.OK)
     verdict = f" Damaged or missing: {len(bad):,}." if bad else ""
-    said = done.said(sentence + verdict, body=shown, mark=Mark.BAD if bad else Mark.GOOD)
+    said = done.said(
+        sentence + verdict, *(_detail(*each) for each in fields.items()), mark=Mark.BAD if bad else Mark.GOOD
+    )
     return said.followed_by("".join(f"\n\n{part}" for part in (damage, words) if part))
+
+
+def _detail(name: str, value: object) -> str:
+    """Write a field of an answer for the line below its sentence."""
+    if name == "next" or value in (None, []):
+        return ""
+    if name.endswith("_bytes") and isinstance(value, int):
+        return f"{size(value)} {name.removesuffix('_bytes')}"
+    return f"{name.replace('_', ' ')}: {', '.join(value) if isinstance(value, list) else value}"

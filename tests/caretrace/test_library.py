@@ -35,6 +35,7 @@ from caretrace.keys.did import parse_did
 from caretrace.operations import officer
 from caretrace.operations.consent import CONSENT, OneConsent
 from caretrace.operations.operation import OfPatient
+from caretrace.operations.study import DESCRIBE_STUDY, StudyDescription
 from caretrace.protocol.consent import CareTeamChanged, ChangeCareTeam, Period
 from caretrace.protocol.people import Delegate, RevokePractitioner
 from caretrace.protocol.record import RecordRegistered
@@ -327,6 +328,7 @@ def test_errors_name_arguments_and_no_options(cast: Cast) -> None:
         ),
         "with_names=": lambda: cast.pia.consents.grant(to="ben", purposes="TREAT", with_names=True),
         "signer=": cast.pia.signed_by(None).people.register,
+        ".at(study=": lambda: cast.pia.ask(DESCRIBE_STUDY, StudyDescription()),
         "takes a OneConsent": lambda: cast.pia.ask(CONSENT, OfPatient("pia")),
     }
     for words, mistake in mistakes.items():

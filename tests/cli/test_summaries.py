@@ -10,11 +10,15 @@ from unittest.mock import Mock
 import pytest
 
 from caretrace.client.errors import CareTraceError
+from caretrace.keys.keyfile import create_key_file
 from caretrace.protocol.transaction import METHODS
 from cli import layout
 from cli.call_sentences import NEGATIVES, SENTENCES
 from cli.command import Answer, text_of
 from cli.summary import Summary, when
+from node.backup.sets import write_note
+from node.config import Home
+from tests.support.council import organisation
 from tests.support.operated_nodes import Operated
 from tests.support.source_tree import ROOT
 from tests.support.terminal import on_screen, terminal
@@ -105,6 +109,12 @@ def test_status_says_first_whether_the_node_is_ready(network: Operated) -> None:
     assert "✗ its disk is full" in ill
 
 
+def test_status_says_how_old_the_last_backup_is(shared: Operated) -> None:
+    write_note(Home(shared.folder / "north"), int(time.time() - 3 * 86_400) * 1000, "")
+
+    assert "last backup 3 days ago" in on_screen(shared, "status --node north")
+
+
 def test_a_watch_shows_members_and_new_blocks_until_it_is_interrupted(shared: Operated) -> None:
     places = {"CARETRACE_TESTNET": str(shared.folder)}
     with terminal("status", "--watch", "--node", "north", folder=shared.folder, more=places) as screen:
@@ -116,6 +126,38 @@ def test_a_watch_shows_members_and_new_blocks_until_it_is_interrupted(shared: Op
 
     assert re.search(r"north +this node +leads", screen.seen)
     assert code == 130
+
+
+def test_a_vote_says_its_subject_and_how_it_stands_and_goods_are_named(network: Operated) -> None:
+    def decide(name: str, words: str) -> str:
+        key = network.folder / f"{name}.key"
+        if not key.exists():
+            create_key_file(key, "organisation", {"organisation": organisation(name).seed}, None)
+        return on_screen(network, f"members {words} --key {key} --node north")
+
+    proposed = decide("north", "propose prefix north 0614141")
+    (proposal,) = re.findall(r"p-\w+", proposed)
+    against, _, last = (
+        decide(name, f"vote {proposal} {how}") for name, how in (("east", "--reject"), ("south", ""), ("west", ""))
+    )
+    ending = decide("south", "propose prefix north 0614141 --end")
+    lot = "--gtin 00614141123452 --lot A-17 --node north"
+    made = on_screen(network, f"product commission {lot} --expiry 2099-06-30 --quantity 5")
+    recalled = on_screen(network, f"product recall {lot} --class 1")
+
+    subject = "north gets the company prefix 0614141."
+    assert words(proposed).startswith(f"✓ north proposes: {subject} The proposal has 1 of the 3 votes")
+    assert words(against).startswith(f"✓ east votes against: {subject}")
+    assert words(last).startswith(f"✓ west votes for: {subject} The proposal is accepted.")
+    assert ending.startswith("✓ south proposes: north loses the company prefix")
+    assert made.startswith("✓ Registered 5 packs of 00614141123452 (lot A-17).")
+    assert recalled.startswith("✓ Recalled lot A-17 of 00614141123452, class 1.")
+
+
+def test_a_call_that_was_only_sent_is_not_called_done(network: Operated) -> None:
+    screen = on_screen(network, "consent research set --patient pia --permission GRU --no-wait --node north")
+
+    assert screen.startswith("The call is sent. It may not be on the ledger yet.")
 
 
 def test_each_sentence_is_about_a_call_and_names_only_what_the_call_has() -> None:
@@ -173,6 +215,31 @@ def test_a_list_with_many_columns_stays_a_table_and_loses_no_value() -> None:
     assert max(map(len, lines)) <= 80
 
 
+@pytest.mark.usefixtures("_terminal")
+def test_a_minor_column_gives_way_only_in_a_terminal_that_lacks_the_room() -> None:
+    def table(event: str) -> str:
+        return layout.table(["STEP", "EVENT"], [["shipping", event]], "", minor=["EVENT"])
+
+    with layout.for_a_file():
+        assert "e" * 90 in table("e" * 90)
+    assert table("e" * 90).splitlines()[1:] == ["shipping"]
+    assert table("e").splitlines()[1:] == ["shipping  e"]
+
+
+@pytest.mark.parametrize(
+    "whole", ["kill $(cat /var/lib/north.gateway/gateway.pid)", "caretrace staff name ben 'Osei, Ben' --node south"]
+)
+def test_no_command_in_a_hint_is_broken_across_lines(whole: str) -> None:
+    assert layout.fitted(f"To do this later: {whole}", 40) == f"To do this later:\n  {whole}"
+
+
+@pytest.mark.usefixtures("in_berlin")
+def test_a_note_has_local_times_except_for_one_that_is_to_be_typed() -> None:
+    note = "exported at 2026-12-01T02:00:00Z; next time: --since 2026-12-01T02:00:00Z"
+
+    assert layout.briefly(note) == "exported at 2026-12-01 03:00:00 CET; next time: --since 2026-12-01T02:00:00Z"
+
+
 def test_long_advice_is_wrapped_and_its_command_can_still_be_copied() -> None:
     command = f"caretrace patient recover confirm did:key:{'z' * 48} --as NAME"
     advice = f"now a second person, who works at another hospital than the first, must confirm this key: {command}"
@@ -190,6 +257,8 @@ def test_long_advice_is_wrapped_and_its_command_can_still_be_copied() -> None:
         ("patient show pia", "pia: patient at north."),
         ("practitioner show ben", "ben: physician at south."),
         ("members show south", "south validates."),
+        ("practitioner list --member south", "south has enrolled "),
+        ("evidence list", "There is no evidence."),
         ("ledger block 1", "Block 1 has "),
         ("ledger verify", "✓ The ledger is intact from block 0 to "),
         ("consent research show --patient pia", "pia has no research rule."),

@@ -97,7 +97,8 @@ def _freezes(found: Freezes, if_none: str) -> Answer:
     heads = ["FILE", "FROZEN", "AT", "BY", "REASON", "NOT TOLD YET"]
     shown = Answer(msgspec.to_builtins(found), table(heads, rows, if_none))
     brief = table([*heads[1:], heads[0]], [[*rest, file] for file, *rest in rows], "")
-    sentence = f"{counted(len(rows), 'file is', 'files are')} frozen." if rows else f"{if_none.capitalize()}."
+    files = {each.patient for each in found.freezes}
+    sentence = f"{counted(len(files), 'file is', 'files are')} frozen." if rows else f"{if_none.capitalize()}."
     return shown.said(sentence, body=brief, mark=None)
 
 
