@@ -21,10 +21,11 @@ NOTICE = "https://north.example/privacy"
 COMPLAINT = "I was at home that night. <b>Who</b> is this?"
 
 
-@pytest.fixture(scope="module")
-def network(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
+@pytest.fixture(scope="module", params=["4", "5"], ids="version{}".format)
+def network(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningNetwork]:
     folder, settings = tmp_path_factory.mktemp("m") / "net", {"CARETRACE_PATIENT_NOTICE": NOTICE}
-    with running_network(folder, "--nodes", "3", "--engine", "raft", environment=settings) as running:
+    made = ("--nodes", "3", "--engine", "raft", "--protocol", request.param)
+    with running_network(folder, *made, environment=settings) as running:
         prepare(running)
         yield running
 
@@ -80,18 +81,23 @@ def test_each_request_ends_with_its_answer_on_the_patients_screen(network: Runni
         read_the_answers(phone, network)
 
 
-def test_a_guardian_asks_in_german_and_gets_each_answer(network: RunningNetwork, tmp_path: Path) -> None:
+def add_kim_and_her_guardian(network: RunningNetwork, folder: Path) -> None:
     for name in ("kim", "gerd"):
         network.ask("key", "new", name, "--no-passphrase")
         network.ask("patient", "register", "--as", name, "--node", "north")
     network.settle()
-    case, paper = treat(network, "kim", "4713"), str(tmp_path / "guardian.json")
+    paper = str(folder / "guardian.json")
     appointing = ("kim", "--guardian", "gerd", "--scope", "read", "--scope", "consent", "--until", "30d")
     network.ask(
         "patient", "appoint-guardian", *appointing, "--second", "south", "--for-second", paper, "--node", "north"
     )
     network.ask("patient", "confirm-guardian", paper, "--yes", "--node", "south")
     network.settle()
+
+
+def test_a_guardian_asks_in_german_and_gets_each_answer(network: RunningNetwork, tmp_path: Path) -> None:
+    add_kim_and_her_guardian(network, tmp_path)
+    case = treat(network, "kim", "4713")
     with browsing("de") as phone:
         sign_in(phone, pages_of(network), network, "gerd")
         act_for(phone, "Kim")
@@ -107,8 +113,15 @@ def test_a_guardian_asks_in_german_and_gets_each_answer(network: RunningNetwork,
         for kind in ("complaint", "correction", "erasure"):
             phone.see(f"[data-message={kind}] [data-state=agreed]", "Gern.")
         # Before protocol version 5, the ledger lets only the patient erase.
-        phone.see("[data-erasure=open]", "nicht gelöscht")
+        is_erased = network.node("north").get("/v1/status", Json)["protocol"]["version"] >= 5
+        phone.see(f"[data-erasure={'destroyed' if is_erased else 'open'}]")
         check(phone)
+        phone.press("nav a", "Akte")
+        assert ("Latex" not in phone.see("#chart[aria-busy=false]", "Penicillin")) == is_erased
+        phone.press("#wrong-or-missing")
+        phone.write("dialog textarea", "Kim verträgt keine Nüsse.")
+        phone.press("#request button")
+        phone.see("[data-message=correction]:has([data-state=open])", "keine Nüsse")
     with staff_pages(network, "north") as officer:
         officer.see("[data-task=emergency]", "Pia Weiss")
         officer.press(f"[data-task=emergency] a[href$='{case}']")
@@ -144,7 +157,8 @@ def test_a_patient_gets_a_notice_prints_her_file_and_hides_a_topic_from_her_help
         print_the_file(phone)
         phone.see(f"#foot a[href='{NOTICE}']", "Privacy notice")
         phone.press("#foot a", "Help")
-        phone.press("summary", "My phone is lost")
+        phone.press("summary", "I have no account")
+        phone.see("details[open]", "object to its sharing")
         assert phone.run("return document.querySelector('#notice').href") == NOTICE
         check(phone)
         phone.run("location.hash = 'helpers'")
@@ -165,6 +179,7 @@ def act_for(phone: Browser, name: str) -> None:
 
 def print_the_file(phone: Browser) -> None:
     phone.press("nav a", "Records")
+    phone.see("#chart[aria-busy=false]")
     phone.press("main a", "Take my records with me")
     phone.press("#to-document")
     phone.press("#make")
@@ -189,9 +204,9 @@ def complain(phone: Browser) -> None:
 
 
 def ask_about(phone: Browser, title: str, button: str, words: str) -> None:
-    """Send a request with four taps from the first page."""
-    phone.press("nav a[href='#home']")
-    phone.press("#new a")
+    """Send a request with four taps from any page."""
+    phone.press("nav a[href^='#records']")
+    phone.see("#chart[aria-busy=false]")
     phone.press("button.record", title)
     phone.see(f"dialog {button}")
     check(phone)

@@ -261,8 +261,7 @@ def test_who_signs_in_at_another_hospital_is_told_where_to_read_and_leaves_no_tr
         patient = own_code(phone)
         before = count_readings(network, patient)
         phone.press("nav a", "Records")
-        phone.press("[data-kind=laboratory] .show")
-        phone.see("[data-kind=laboratory] [role=alert]", "only on the pages of North Hospital")
+        phone.see("#incomplete [role=alert]", "only on the pages of North Hospital")
         check(phone)
     assert count_readings(network, patient) == before
 
@@ -424,6 +423,7 @@ def see_what_was_done(ward: Browser) -> None:
 def take_everything_along(phone: Browser, folder: Path) -> None:
     phone.keep_downloads(folder)
     phone.press("nav a", "Records")
+    phone.see("#chart[aria-busy=false]")
     phone.press("a", "Take my records with me")
     check(phone)
     phone.press("#take")

@@ -135,7 +135,7 @@ def test_a_page_no_longer_says_that_the_connection_is_missing_once_it_is_back(
     own_network.add_record("pia")
     with browsing() as phone:
         sign_in(phone, page, own_network, "pia")
-        phone.press("nav a", "Records")
+        phone.run("location.hash = 'records'")
         phone.see(".show")
         phone.connect(is_connected=False)
         phone.press(".show")
@@ -152,7 +152,7 @@ def test_what_a_patient_has_unfolded_stays_open_when_they_come_back_later(
     own_network.add_record("pia")
     with browsing() as phone:
         sign_in(phone, page, own_network, "pia")
-        phone.press("nav a", "Records")
+        phone.run("location.hash = 'records'")
         phone.press(".show")
         phone.see("tbody th")
         phone.press("nav a", "Activity")

@@ -70,6 +70,7 @@ def test_who_has_lost_their_phone_sees_their_old_data_again(network: RunningNetw
         phone.see("#said", "Everything is as before")
         phone.see(".emergency", SAID)
         phone.press("nav a", "Records")
+        phone.press("[data-view=records]")
         phone.press("[data-kind=laboratory] .show")
         phone.see("[data-kind=laboratory] tbody th")
         phone.press("nav a", "Account")

@@ -110,6 +110,11 @@ def test_each_door_shows_its_role_something_of_the_week(network: RunningNetwork)
         browser.press("[data-news=recall] a")
         browser.see("[data-message=recall]", "Metformin tablets 500 mg")
         browser.see("[data-message=complaint]", "You are right to ask")
+        browser.press("nav a", "Activity")
+        browser.press("article[data-came=ehr] .wrong")
+        browser.write("dialog textarea", "She does not treat me.")
+        browser.press("#request button")
+        assert "Nora Falk" in browser.see("[data-message=complaint]", "She does not treat me.")
         assert browser.complaints() == []
 
         open_tour(browser, address_of(network))

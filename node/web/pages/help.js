@@ -3,7 +3,7 @@ import { words } from '../words/words.js';
 import { html, omitted } from './template.js';
 
 /** Each question, with the page that does what it asks for. */
-const QUESTIONS = { looked: 'seen', stop: 'allowed', private: 'private', wrong: 'messages', lost: 'openers', along: 'take' };
+const QUESTIONS = { looked: 'seen', stop: 'allowed', private: 'private', wrong: 'records', add: 'records', lost: 'openers', along: 'take', object: 'register' };
 
 /** @param {any} here */
 export function show({ names, offers, hospitals: { member, notice } }) {

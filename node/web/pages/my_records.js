@@ -23,7 +23,7 @@ function records(here, overview) {
   if (!keepers.length) return [!overview.incomplete && nothing(words('records.none'))];
   const file = new RecordFile(here, patient, ownPurpose(here), overview);
   const chart = file.kinds.length > 0 && new Chart(file, { isPlain: true });
-  // The link on Home has already asked for the summary.
+  // The tab and the link on Home ask for the summary.
   if (chart && here.argument === 'summary') chart.open();
   else if (chart) chart.resume();
   const wrong = doing(async () => {
@@ -34,5 +34,5 @@ function records(here, overview) {
   return [chart && chart.place,
     h('div', { class: 'row' }, h('a', { class: 'button', href: '#take' }, words('page.take')),
       hasCopies && h('a', { class: 'button', href: '#copies' }, words('page.copies')),
-      h('button', { class: 'plain', onclick: wrong }, words('records.wrong')))];
+      h('button', { class: 'plain', id: 'wrong-or-missing', onclick: wrong }, words('records.wrong')))];
 }

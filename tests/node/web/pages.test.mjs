@@ -184,6 +184,11 @@ test('the first page has a recall first and for 30 days, an answer until it is s
     /^Recall: [^|]*North Hospital[^|]*\|North Hospital has answered a request.\|Messages may be missing[^|]*South Hospital.$/);
 });
 
+test('the first page tells of a file that may be hers', async () => {
+  const messages = [{ kind: 'other-file', hospital: 'north', patient: PIA, time: '2026-05-01T10:00:00Z', is_new: true }];
+  assert.match((await home({ '/v1/messages/list': { messages, unanswered: [] } })).all('[data-news=other-file]')[0].wording, /file/);
+});
+
 test('a hospital that has listed records is not counted as a person', async () => {
   const listing = (actor) => ({ count: 1, records: {}, newest: {
     origin: 'ledger', member: 'north', patient: PIA, actor, action: 'list-records', state: 'done', time: '2026-05-01T10:00:00Z' } });

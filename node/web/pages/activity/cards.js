@@ -43,7 +43,8 @@ const allowsSince = ({ time: given, provision: { categories, records } }, refuse
  * @param {any} here
  * @param {Visit} visit
  */
-function standingOf({ consents, delegates, names, offers }, { came, first: { actor }, lines }) {
+function standingOf(here, { came, first, lines }) {
+  const [{ consents, delegates, names, offers }, { actor }] = [here, first];
   // Consents say nothing about emergencies, or about what a hospital does itself.
   /** @type {any[]} */
   const allowing = actor.startsWith('did:') && !['noEmergency', 'opened', 'often'].includes(came) ? names.allowing(actor, consents) : [];
@@ -67,7 +68,7 @@ function standingOf({ consents, delegates, names, offers }, { came, first: { act
   const copies = came === 'copied' && html`<a class="button" href="#copies">${words('page.copies')}</a>`;
   return html`
     ${notes.filter(Boolean).map((note) => html`<p class="soft">${note}</p>`)}
-    ${action || copies ? html`<div class="row">${action || omitted}${copies || omitted}</div>` : omitted}`;
+    <div class="row actions">${action || omitted}${copies || omitted}${wrongButton(here, first)}</div>`;
 }
 
 /**
@@ -93,7 +94,7 @@ export function personCard(here, visit, isUnfolded) {
         <p>${sentenceOf(visit, person)}</p>
         <p class="soft">${person.about && `${person.about} · `}<span class="when">${clock(first.time)}</span></p>
         ${standingOf(here, visit)}
-        ${unfolding(words('seen.each'), () => timesOf(here, visit), isUnfolded)}
+        ${unfolding(words('seen.each'), () => timeRows(here, visit.lines), isUnfolded)}
       </div>
     </article>`;
 }
@@ -111,7 +112,7 @@ export function teamCard(here, { member, people }, isUnfolded) {
     const role = person.about.replace(names.hospital(member), '').replace(/^, |, $/, '');
     const title = html`<span><strong>${person.name}</strong> <span class="soft">${role}</span></span>
       <span class="soft times">${words('activity.times', { count: visit.lines.length })}</span>`;
-    const content = () => html`<p>${sentenceOf(visit, person)}</p>${standingOf(here, visit)}${timesOf(here, visit)}`;
+    const content = () => html`<p>${sentenceOf(visit, person)}</p>${standingOf(here, visit)}${timeRows(here, visit.lines)}`;
     return html`<li data-came=${visit.came}>${unfolding(title, content, isUnfolded)}</li>`;
   }
   const count = new Set(people.map(({ who }) => who)).size;
@@ -122,12 +123,6 @@ export function teamCard(here, { member, people }, isUnfolded) {
       <ul>${[...people].sort((a, b) => a.lines.length - b.lines.length).map(row)}</ul>
     </article>`;
 }
-
-/**
- * @param {any} here
- * @param {Visit} visit
- */
-const timesOf = (here, { first, lines }) => html`${timeRows(here, lines)}<p>${wrongButton(here, first)}</p>`;
 
 /**
  * A row for each line of a hospital's own log, and one for the lines of each block.
