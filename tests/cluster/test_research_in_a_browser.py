@@ -3,6 +3,7 @@
 import pytest
 
 from tests.cluster.test_helping_in_a_browser import register, sign_in
+from tests.cluster.test_messages_in_a_browser import act_for, add_kim_and_her_guardian, pages_of
 from tests.cluster.test_pages_in_a_browser import check
 from tests.support.browser import browsing
 from tests.support.cohorts import rule
@@ -86,14 +87,33 @@ def test_a_patient_joins_by_three_answers_sees_the_export_and_withdraws(network,
         save(phone, "No study may use your records by a rule")
         assert joined(network) == set()
 
-        single = approved_on(network)
-        open_page(phone)
-        phone.press("#open-studies summary")
+        chosen = [approved_on(network), approved_on(network)]
+        for each in chosen:
+            join(phone, each)
+            phone.see(f"#leave-{each}")
+        phone.see("#research", "one by one")
+        assert joined(network) == set(chosen)
+        exported = network.ask(*f"study export {chosen[0]} --out {tmp_path / 'one'} --as ren --node south".split())
+        assert exported["records"] == 1
+
+
+def join(phone, study):
+    open_page(phone)
+    phone.press("#open-studies summary")
+    check(phone)
+    phone.press(f"#join-{study}")
+    phone.press(f"#join-{study}-sure")
+
+
+def test_a_guardian_consents_to_one_study_for_the_child_alone(network, tmp_path):
+    study = approved_on(network)
+    add_kim_and_her_guardian(network, tmp_path)
+    with browsing() as phone:
+        sign_in(phone, pages_of(network), network, "gerd")
+        act_for(phone, "Person")
+        join(phone, study)
+        phone.see(f"[data-study={study}]", "This study has a consent")
         check(phone)
-        phone.press(f"#join-{single}")
-        phone.press(f"#join-{single}-sure")
-        phone.see(f"#leave-{single}")
-        consents = network.ask("consent", "list", "--patient", "hedda", "--node", "north")["consents"]
-        assert [each["provision"]["categories"] for each in consents if single in each["provision"]["studies"]] == [
-            ["laboratory"]
-        ]
+    (consent,) = network.ask("consent", "list", "--patient", "kim", "--node", "north")["consents"]
+    assert (consent["provision"]["studies"], consent["provision"]["categories"]) == ([study], ["laboratory"])
+    assert network.ask("consent", "list", "--patient", "gerd", "--node", "north")["consents"] == []

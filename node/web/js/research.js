@@ -12,7 +12,7 @@ import { hmac, openSeal, seal } from './seals.js';
 /**
  * @typedef {{ did: string, sealingPublic: Uint8Array }} Patient
  * @typedef {{ chainId: Uint8Array }} Network
- * @typedef {{ permission: string, modifiers: string[], categories: string[] }} Answers
+ * @typedef {{ permission: string, modifiers: string[], categories: string[], studies?: Uint8Array[] }} Answers
  * @typedef {Answers & { diseases: string[], members: string[], researchers: Uint8Array[], studies: Uint8Array[], untilS: number | null }} Rule
  * @typedef {{ id: Uint8Array, researcher: Uint8Array, member: string, version: number, height: number, isNamed: boolean, hasLeft: boolean,
  *   permission: string, diseases: string[], modifiers: string[], categories: string[], endS: number }} Study
@@ -21,9 +21,9 @@ import { hmac, openSeal, seal } from './seals.js';
  * @typedef {{ studies: Study[], count: number, rule: Rule | null, height: number, withdrawals: OpenedChoice[] }} ResearchFile
  */
 
-export const [GENERAL, MEDICAL, NO_PROFIT] = ['DUO:0000042', 'DUO:0000006', 'DUO:0000018'];
+export const [UNRESTRICTED, GENERAL, MEDICAL, NO_PROFIT] = ['DUO:0000004', 'DUO:0000042', 'DUO:0000006', 'DUO:0000018'];
 const [DISEASE, ETHICS_APPROVAL] = ['DUO:0000007', 'DUO:0000021'];
-const PERMISSIONS = ['DUO:0000004', GENERAL, MEDICAL, DISEASE];
+const PERMISSIONS = [UNRESTRICTED, GENERAL, MEDICAL, DISEASE];
 const PARTS_OF_NO_PROFIT = ['DUO:0000045', 'DUO:0000046'];
 const SEALED_SINCE = 3;
 const WITHDRAWALS_MAX = 32;
@@ -195,7 +195,7 @@ const isSealing = async (me) => (await get(me, '/v1/status')).protocol.version >
  * @param {Answers | null} answers
  */
 export async function setRule(me, network, answers) {
-  const fields = answers && [answers.permission, [], answers.modifiers, answers.categories, [], [], [], null];
+  const fields = answers && [answers.permission, [], answers.modifiers, answers.categories, [], [], answers.studies ?? [], null];
   if (!fields || !await isSealing(me)) return commit(me, network, 'consent.set_research_rule', { rule: fields });
   // The file is newer than the proof, so it lacks only studies that are closed now.
   const proven = await prove(me, network);

@@ -1,15 +1,15 @@
 // Research: a patient answers three questions, and sees each study that may use their records or has received some.
-import { LETTERS, rawId, typedId } from '../js/bytes.js';
+import { LETTERS, parseDid, rawId, typedId } from '../js/bytes.js';
 import { grant } from '../js/ledger.js';
 import { get, getAccesses, getAll, nowS } from '../js/node.js';
-import { fetchFile, GENERAL, joinedIn, MEDICAL, NO_PROFIT, setRule, withdraw } from '../js/research.js';
+import { fetchFile, GENERAL, joinedIn, MEDICAL, NO_PROFIT, setRule, UNRESTRICTED, withdraw } from '../js/research.js';
 import { day, listed, words } from '../words/words.js';
 import { hasRead, isStanding, namedKinds } from './names.js';
 import { choice, doing, h, lead, nothing, part, say, several, summary as fold, sure } from './view.js';
 
 /**
  * @typedef {import('../js/research.js').Answers} Answers
- * @typedef {{ me: any, network: any, names: any, show: () => Promise<void> }} Here
+ * @typedef {{ me: any, patient: string, network: any, names: any, show: () => Promise<void> }} Here
  * @typedef {{ takesPart: boolean, isGranted: boolean, hasLeft: boolean, lines: any[], consents: any[] }} Standing
  */
 
@@ -20,6 +20,7 @@ const KINDS = ['laboratory', 'vital-signs', 'condition', 'medication', 'procedur
 /** @param {Here} here */
 export async function show(here) {
   const { me, network } = here;
+  if (here.patient !== me.did) return forSomebodyElse(here);
   const [said, file, consents, accesses, all] = await Promise.all([
     get(me, `/v1/research/${me.did}`), fetchFile(me, network), getAll(me, '/v1/consents', { patient: me.did }, 'consents', 'before'),
     getAccesses(me, { patient: me.did, also: [EXPORT], fold: false }),
@@ -38,33 +39,65 @@ export async function show(here) {
     const lines = given.filter((line) => line.study === about.study);
     return takesPart || isGranted || hasLeft || lines.length ? [card(here, about, { takesPart, isGranted, hasLeft, lines, consents: standing })] : [];
   });
-  const others = all.filter(({ study, status, end }) => ['open', 'approved'].includes(status) && Date.parse(end) > nowS() * 1000
-    && !joined.has(study) && !granted.includes(study) && !left.has(study));
+  const others = all.filter(({ study }) => !joined.has(study) && !granted.includes(study) && !left.has(study));
+  const [isSet, rule] = [said.rule?.status === 'set', file.rule ?? ruleSaid(said.rule)];
+  // A patient has one rule. It can name studies only if it does not already permit a kind of research.
+  const chosen = !isSet || rule?.studies.length ? all.filter(({ study }) => joined.has(study)) : null;
   return [
     h('h1', {}, words('page.research')), lead(words('research.lead')), h('p', { class: 'card', id: 'research-facts' }, words('research.facts')),
-    questions(here, said.rule?.status === 'set', file.rule ?? ruleSaid(said.rule)),
+    questions(here, isSet, rule),
     part(words('research.studies')), h('div', { class: 'stack' }, cards.length ? cards : nothing(words('research.none'))),
     !accesses.isWhole && h('p', { class: 'soft' }, words('seen.newer')),
-    others.length > 0 && h('div', { class: 'part', id: 'open-studies' }, fold(words('research.open', { number: others.length }),
-      h('div', { class: 'stack' }, h('p', { class: 'soft' }, words('research.joinFacts')), others.map((about) => offer(here, about))))),
+    offers(here, others, chosen),
   ];
 }
 
 /**
- * A study that the patient can join by itself, with a consent for just what it uses.
+ * Only the patient can sign a rule. Somebody who acts for them decides about each study, by a consent.
  * @param {Here} here
- * @param {any} about
  */
-function offer(here, about) {
-  const { study, categories, end } = about;
-  const join = doing(async () => {
-    say(words('app.signing'));
-    await grant(here.me, here.network, { studies: [rawId(LETTERS.study, study)], purposes: ['HRESCH'], categories, until: Math.floor(Date.parse(end) / 1000) });
-    await here.show();
-    say(words('research.joined'));
-  });
-  return studyCard(here.names, about, [], sure(`join-${study}`, words('research.join'), words('research.joinSure'), join));
+async function forSomebodyElse(here) {
+  const { me, patient, names } = here;
+  const [consents, all] = await Promise.all([getAll(me, '/v1/consents', { patient }, 'consents', 'before'), getAll(me, '/v1/studies', {}, 'studies', 'before')]);
+  const standing = consents.filter((each) => each.kind === 'consent' && isStanding(each));
+  const granted = all.filter(({ study }) => standing.some(({ provision }) => provision.studies.includes(study)));
+  return [
+    h('h1', {}, words('page.research')), lead(words('research.leadForOther')), h('p', { class: 'card', id: 'research-facts' }, words('research.facts')),
+    h('div', { class: 'stack part' }, granted.map((about) => studyCard(names, about, standing, h('p', {}, h('a', { href: '#allowed' }, words('research.endConsent')))))),
+    offers(here, all.filter((about) => !granted.includes(about)), null) || nothing(words('research.noOthers')),
+  ];
 }
+
+/**
+ * Offer each open one of some studies by itself.
+ * @param {Here} here
+ * @param {any[]} studies
+ * @param {any[] | null} chosen The studies that the rule names. Null if it cannot name one: then a consent does, which no export follows.
+ */
+function offers(here, studies, chosen) {
+  const open = studies.filter(({ status, end }) => ['open', 'approved'].includes(status) && Date.parse(end) > nowS() * 1000);
+  const joining = (/** @type {any} */ about) => doing(async () => {
+    say(words('app.signing'));
+    await (chosen ? permitOnly(here, [...chosen, about]) : consentTo(here, about));
+    await here.show();
+    say(words(chosen ? 'research.joined' : 'research.consented'));
+  });
+  return open.length > 0 && h('div', { class: 'part', id: 'open-studies' }, fold(words('research.open', { number: open.length }),
+    h('div', { class: 'stack' }, h('p', { class: 'soft' }, words(chosen ? 'research.joinFacts' : 'research.consentFacts')), open.map((about) =>
+      studyCard(here.names, about, [], sure(`join-${about.study}`, words('research.join'), words('research.joinSure'), joining(about)))))));
+}
+
+/** @type {(here: Here, studies: any[]) => Promise<unknown>} */
+const permitOnly = ({ me, network }, studies) => setRule(me, network, {
+  permission: studies.some(({ permission }) => permission.startsWith(UNRESTRICTED)) ? UNRESTRICTED : GENERAL,
+  modifiers: [], categories: [], studies: studies.map(({ study }) => rawId(LETTERS.study, study)),
+});
+
+/** @type {(here: Here, about: any) => Promise<unknown>} */
+const consentTo = ({ me, network, patient }, { study, categories, end }) => grant(me, network, {
+  patient: patient === me.did ? null : parseDid(patient),
+  studies: [rawId(LETTERS.study, study)], purposes: ['HRESCH'], categories, until: Math.floor(Date.parse(end) / 1000),
+});
 
 /**
  * The rule as the node shows it; null if there is none, or the node cannot open it.
@@ -117,7 +150,7 @@ function questions(here, isSet, rule) {
     say(words(isNone ? 'research.ended' : 'research.saved'));
   });
   return h('form', { class: 'card stack part', id: 'research', onchange: unfold, onsubmit: save },
-    isSet && !now && h('p', {}, h('strong', {}, words(rule ? 'research.otherRule' : 'research.closedRule'))),
+    isSet && !now && h('p', {}, h('strong', {}, words(!rule ? 'research.closedRule' : rule.studies.length ? 'research.onlyChosen' : 'research.otherRule'))),
     question('use', choice('use', 'none', words('research.use.none'), null, !isSet),
       choice('use', MEDICAL, words('research.use.medical'), null, now?.permission === MEDICAL),
       choice('use', GENERAL, words('research.use.general'), null, now?.permission === GENERAL)),
