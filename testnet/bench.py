@@ -34,6 +34,7 @@ from cli.layout import facts
 from cli.options import INPUT_FOLDER
 from cli.options import engine as engine_option
 from cli.options import protocol as protocol_option
+from cli.summary import Mark
 from testnet.cluster import Cluster, NodePlace, taking_down_when_ended
 from testnet.commands import close_network, open_network
 from testnet.machine import (
@@ -361,8 +362,10 @@ def bench(
                 fields |= _measure(cluster, machine, Plan(warm_up_s, seconds, rate, signers))
     finally:
         shutil.rmtree(place, ignore_errors=True)
-    is_sound = fields["divergence"] is None
-    return Answer(fields, _report_text(fields), exit_code=Exit.OK if is_sound else Exit.ERROR)
+    if fields["divergence"] is not None:
+        failed = Answer(fields, _report_text(fields), exit_code=Exit.ERROR)
+        return failed.headed("The nodes have ended with different ledgers.", Mark.BAD)
+    return Answer(fields, _report_text(fields)).headed(f"Measured {node_count} nodes on this machine.", Mark.GOOD)
 
 
 def _usual_cases(protocol: int) -> tuple[str, ...]:
