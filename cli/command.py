@@ -158,6 +158,11 @@ def text_of(answer: Answer) -> str:
     return fitted(answer.text.replace(full, text, 1), terminal_width())
 
 
+def wants_json() -> bool:
+    """Tell whether the running command answers with JSON."""
+    return bool(click.get_current_context().meta["as_json"])
+
+
 def safe_text(text: str) -> str:
     """Return a text with no control codes except our own styles.
 
@@ -259,7 +264,7 @@ class Verb(click.Command):
         try:
             answer = super().invoke(ctx)
             assert isinstance(answer, Answer), "a command returns its answer"
-            show(answer, schema, as_json=ctx.meta["as_json"])
+            show(answer, schema, as_json=wants_json())
         except CareTraceError as error:
             error.hint = _separated(ctx, error.message) or error.hint
             raise CommandError(error, schema, as_json=as_json) from None

@@ -20,7 +20,7 @@ from caretrace.client.session import Session
 from caretrace.client.trail_lines import NEWER
 from caretrace.client.wallet import Wallet
 from caretrace.protocol.study import EXPORT_ACTION, name_export
-from cli.command import Answer
+from cli.command import Answer, wants_json
 from cli.layout import printable, short, table
 from cli.local_time import hospital_zone, time_cell, with_local_times, zone_title
 from cli.lookup import actor_of, whom_to_ask
@@ -154,12 +154,11 @@ def settle(form: str) -> None:
     Raises:
         CareTraceError: they contradict each other.
     """
-    meta = click.get_current_context().meta
-    if form in ("csv", "excel") and meta["as_json"]:
+    if form in ("csv", "excel") and wants_json():
         raise usage_error("the answer cannot be both CSV and JSON", f"--format {form}, or --json")
     if form == "excel" and sys.stdout.isatty():
         raise usage_error("--format excel is for a file", "--format excel > trail.csv")
-    meta["as_json"] = form == "json" or (form == "table" and meta["as_json"])
+    click.get_current_context().meta["as_json"] = form == "json" or (form == "table" and wants_json())
 
 
 def as_csv(lines: Iterable[Json], first: Sequence[str]) -> str:

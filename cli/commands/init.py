@@ -10,7 +10,7 @@ from typing import Literal
 import click
 
 from caretrace.client.errors import usage_error
-from cli.command import Answer, Verb
+from cli.command import Answer, Verb, wants_json
 from cli.home import (
     ABOUT_RETENTION,
     RETENTION_UNSET,
@@ -114,7 +114,7 @@ def init(
     )
     create_home(wanted)
     is_attended = not (no_passphrase or passphrases.is_given) and sys.stdin.isatty() and sys.stderr.isatty()
-    if retain_years is None and is_attended and not click.get_current_context().meta["as_json"]:
+    if retain_years is None and is_attended and not wants_json():
         retain_years = _ask_retention()
         if retain_years is not None:
             set_retention(wanted, retain_years)

@@ -21,7 +21,7 @@ from caretrace.operations.ledger import BLOCK, TRANSACTION, OneBlock, OneTransac
 from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
-from cli.command import Answer, Noun, read_input, show
+from cli.command import Answer, Noun, read_input, show, wants_json
 from cli.layout import facts, is_brief, printable, short, table
 from cli.options import FILE, INPUT, INPUT_FOLDER, reading
 from cli.progress import Progress
@@ -244,8 +244,7 @@ class _Block(msgspec.Struct):
 )
 @click.option("--count", type=click.IntRange(1), help="Stop after this number of blocks.")
 @reading
-@click.pass_context
-def follow(ctx: click.Context, session: Session, from_height: int | None, count: int | None) -> Answer:
+def follow(session: Session, from_height: int | None, count: int | None) -> Answer:
     """Show each new block with the outcomes of its transactions, until interrupted.
 
     With --json, each line is one block. To continue later, use --from with the height after the last block.
@@ -256,7 +255,7 @@ def follow(ctx: click.Context, session: Session, from_height: int | None, count:
         answer = Answer(fields, _block_text(as_answer(fields, BlockEvents)))
         if number == count:
             return answer
-        show(answer, _FOLLOW_SCHEMA, as_json=ctx.meta["as_json"])
+        show(answer, _FOLLOW_SCHEMA, as_json=wants_json())
         height = block.height
     hint = (
         f"start it, and continue: caretrace ledger follow --from {height + 1}" if height else "start it, and try again"

@@ -344,8 +344,9 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str, 
     if withdrawn < len(deleted) and not system:
         notes.append("to withdraw records that caretrace record import has added too, add --system import")
     notes += [f"{refused} problems: caretrace source problems"] if refused else []
-    notes += [_MISSING.format(results["missing"])] if results["missing"] else []
-    is_short = results["missing"] and index.extent.since_ms == 0
+    absent = results["missing"]
+    notes += [_MISSING.format(absent)] if absent else []
+    is_short = absent and index.extent.since_ms == 0
     has_failed = refused or index.faults or is_short or standings.keys() - _EXPECTED
     done = Answer(fields, "\n".join(lines + deletions), "\n".join(notes), Exit.ERROR if has_failed else Exit.OK)
     return done.summarised(lambda: _import_summary(standings, results, deletions))

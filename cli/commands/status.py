@@ -18,7 +18,7 @@ from caretrace.client.session import Session
 from caretrace.operations.node import BLOCKS, STATUS, BlocksQuestion
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.versions import FOUNDING, RELEASED
-from cli.command import Answer, Verb, safe_text, show, text_of
+from cli.command import Answer, Verb, safe_text, show, text_of, wants_json
 from cli.layout import facts, is_terminal, table
 from cli.options import reading
 from cli.session import home_of_node
@@ -37,13 +37,12 @@ _SUMMARISED = {
 @click.command(cls=Verb, example="caretrace status --node north\ncaretrace status --watch")
 @reading
 @click.option("--watch", is_flag=True, help="Repeat every second. A terminal also shows members and the newest blocks.")
-@click.pass_context
-def status(ctx: click.Context, session: Session, watch: bool) -> Answer:
+def status(session: Session, watch: bool) -> Answer:
     """Show a node's state, and why it is not ready."""
-    if watch and is_terminal() and not ctx.meta["as_json"]:
+    if watch and is_terminal() and not wants_json():
         _watch(session)
     while watch:
-        show(_answer(*ask_status(session)), "caretrace.status/1", as_json=ctx.meta["as_json"])
+        show(_answer(*ask_status(session)), "caretrace.status/1", as_json=wants_json())
         time.sleep(_WATCH_S)
     found, fields = ask_status(session)
     return _answer(found, fields).summarised(lambda: _summary(session, found, fields))

@@ -19,7 +19,7 @@ from caretrace.client.errors import CareTraceError
 from caretrace.client.http import VIEWER_HEADER, Connection, Json, Node
 from caretrace.client.session import Session
 from caretrace.protocol.versions import PROTOCOL_HEADER
-from cli.command import Answer, Verb, show
+from cli.command import Answer, Verb, show, wants_json
 from cli.options import reading
 from cli.session import home_of_node
 from node.config import Home
@@ -36,8 +36,7 @@ _SCHEMA = "caretrace.web/1"
     "--port", type=click.IntRange(0, 65535), default=_PORT, show_default=True, help="Port on this machine; 0: any free."
 )
 @reading
-@click.pass_context
-def web(ctx: click.Context, session: Session, port: int) -> Answer:
+def web(session: Session, port: int) -> Answer:
     """Open the pages for operators and privacy officers in a browser, until interrupted.
 
     The pages can do what the node's operator can do. They are only served to browsers on this machine, and the address
@@ -54,7 +53,7 @@ def web(ctx: click.Context, session: Session, port: int) -> Answer:
         ) from None
     answer = Answer({"address": relay.address, "home": str(home.path)}, f"Open {relay.address}\nCtrl-C ends it.")
     with relay:
-        show(answer, _SCHEMA, as_json=ctx.meta["as_json"])
+        show(answer, _SCHEMA, as_json=wants_json())
         relay.serve_forever()
     return answer
 

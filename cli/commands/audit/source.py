@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from itertools import islice
 from pathlib import Path
-from typing import Any, cast
+from typing import Any, Literal, cast
 
 import click
 import msgspec
@@ -45,7 +45,16 @@ _LINES_SHOWN = 5
 @click.option("--date-order", type=click.Choice(["dmy", "mdy", "ymd"]), help="How to read 01/02/2026.")
 @click.option("--write", is_flag=True, help="Add the settings to config.toml, unless an event was refused.")
 @reading
-def propose_source(session: Session, name: str, file: Path, columns: Sequence[str], **chosen: Any) -> Answer:
+def propose_source(
+    session: Session,
+    name: str,
+    file: Path,
+    columns: Sequence[str],
+    system: str | None,
+    zone: str | None,
+    date_order: Literal["dmy", "mdy", "ymd"] | None,
+    write: bool,
+) -> Answer:
     """Propose the settings of a new source NAME of the access log, from a FILE that it has written.
 
     The command recognises usual English and German titles, tries the first 2000 events, and shows some as lines. It
@@ -56,9 +65,9 @@ def propose_source(session: Session, name: str, file: Path, columns: Sequence[st
     if name in config.log_sources:
         raise usage_error(f"config.toml has the source {name!r} already", "change it there, or choose another name")
     source = LogSource(
-        system=chosen["system"] or config.patient_number_system,
-        zone=chosen["zone"] or zone_name(config.log_sources),
-        date_order=chosen["date_order"] or "",
+        system=system or config.patient_number_system,
+        zone=zone or zone_name(config.log_sources),
+        date_order=date_order or "",
     )
     before = home.config_file.read_bytes()
     parse_config(before + _as_toml(name, source).encode(), {})
@@ -67,7 +76,7 @@ def propose_source(session: Session, name: str, file: Path, columns: Sequence[st
         source, report, accesses, notes = _tried(file, name, source)
     except FormError as error:
         raise unreadable(file, error) from None
-    settings, is_written = _as_toml(name, source), chosen["write"] and bool(report.lines) and not report.refused
+    settings, is_written = _as_toml(name, source), write and bool(report.lines) and not report.refused
     if is_written:
         with home.config_file.open("ab") as opened:
             opened.write(settings.encode())

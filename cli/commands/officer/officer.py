@@ -7,6 +7,7 @@ from typing import Any, get_args
 import click
 
 from caretrace.answers import officer as answers
+from caretrace.answers.officer import AffectedPatient
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
 from caretrace.client.lookup import ask, find_did
@@ -58,19 +59,19 @@ _REASONS = {
 }
 _ZONE = "caretrace.officer.zone"
 _VISIT = ("DAY", "WHO", "PATIENT", "ACCESSES", "DATA")
-_AFFECTED = (
-    "name",
-    "birth_date",
-    "address",
-    "numbers",
-    "did",
-    "first",
-    "last",
-    "accesses",
-    "kinds",
-    "acts",
-    "explained",
-)
+_AFFECTED: dict[str, Callable[[AffectedPatient], object]] = {
+    "name": lambda each: each.name,
+    "birth_date": lambda each: each.birth_date,
+    "address": lambda each: each.address,
+    "numbers": lambda each: each.numbers,
+    "did": lambda each: each.did,
+    "first": lambda each: each.first,
+    "last": lambda each: each.last,
+    "accesses": lambda each: each.accesses,
+    "kinds": lambda each: each.kinds,
+    "acts": lambda each: each.acts,
+    "explained": lambda each: each.explained,
+}
 
 
 def _options(*options: Callable[[Any], Any]) -> Callable[[Any], Any]:
@@ -177,7 +178,9 @@ def _about(patient: answers.KnownPatient) -> str:
 @click.option("--replace", "replaces", is_flag=True, help="The number was noted for the wrong patient: move it.")
 @click.option("--answered/--open", default=None, help="Take it out of the inbox, or put it back.")
 @_options(_by, reading)
-def complaint(session: Session, number: str, patient: str, note: str, by: str, **flags: bool | None) -> Answer:
+def complaint(
+    session: Session, number: str, patient: str, note: str, by: str, replaces: bool, answered: bool | None
+) -> Answer:
     """Note the NUMBER of a complaint for a PATIENT, given by hospital number or name. It then finds the patient."""
     whose = _one_patient(session, patient, by)[0].id
     noted, fields = _ask(
@@ -187,8 +190,8 @@ def complaint(session: Session, number: str, patient: str, note: str, by: str, *
         number=number,
         patient=whose,
         note=note,
-        replace=flags["replaces"],
-        answered=flags["answered"],
+        replace=replaces,
+        answered=answered,
     )
     return Answer(fields, _about(noted)).headed(f"The complaint {number} is saved.", Mark.GOOD)
 
@@ -213,20 +216,29 @@ def complaints(session: Session, **asked: Any) -> Answer:
     "--for-patient", is_flag=True, help="To hand out: no complaints, and names of staff only as log_names says."
 )
 @_options(_from("the beginning"), _until, _form, _by, reading, concerned)
-def patient(session: Session, words: Sequence[str], form: str, by: str, **flags: Any) -> Answer:
+def patient(
+    session: Session,
+    words: Sequence[str],
+    form: str,
+    by: str,
+    line: str,
+    unfold: bool,
+    for_patient: bool,
+    **bounds: int | None,
+) -> Answer:
     """Show who has looked at a patient's data, in this hospital's systems and through CareTrace; newest first."""
     found, fields = _one_patient(session, " ".join(words), by)
-    if flags["for_patient"]:
+    if for_patient:
         found.complaints = fields["complaints"] = []
     whose = {
         "patient" if found.did else "number": found.id,
-        "for_patient": flags["for_patient"],
+        "for_patient": for_patient,
         "by": by or user_name(),
     }
-    query = between(flags["from_s"], flags["until_s"])
-    whole, line = fetch_list(session, f"{OFFICER}/looks", query | whose), "".join(flags["line"].lower().split())
+    query = between(**bounds)
+    whole, line = fetch_list(session, f"{OFFICER}/looks", query | whose), "".join(line.lower().split())
     whole.entries = [each for each in with_marks(whole.entries) if id_of(look_in(each)).startswith(line)]
-    listed = answer_list(session, whole, form, is_unfolded=flags["unfold"] or bool(line))
+    listed = answer_list(session, whole, form, is_unfolded=unfold or bool(line))
     if line:
         listed = replace(listed, note=f"{listed.note}\nThis lists only accesses with the number {line}.".strip())
     text = f"{_about(found)}\n\n{listed.text}" if form == "table" else listed.text
@@ -598,10 +610,10 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
         f"The breach affects {counted(len(found.patients), 'patient')}.",
         fields,
         form,
-        [{name: each[name] for name in _AFFECTED} for each in fields["patients"]],
+        [{name: cell(each) for name, cell in _AFFECTED.items()} for each in patients],
         parts,
         note,
-        _AFFECTED,
+        list(_AFFECTED),
     )
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 import click
 import msgspec
@@ -59,24 +59,24 @@ _Refusals = dict[tuple[str, str], list[Any]]
 @click.option("--replace", "replaces", is_flag=True, help="Remove all earlier staff, or all earlier encounters.")
 @click.option("--dry-run", is_flag=True, help="Read the file and show its columns, but store nothing.")
 @reading
-def import_table(session: Session, kind: str, file: Path, columns: Sequence[str], **chosen: Any) -> Answer:
+def import_table(
+    session: Session, kind: str, file: Path, columns: Sequence[str], replaces: bool, dry_run: bool, **chosen: Any
+) -> Answer:
     """Store a table of the hospital's staff, patients or encounters, for the list of unusual accesses.
 
     It may be xlsx, or CSV with any separator and encoding, also packed with gzip. FILE may be a folder of such files.
     The command shows which columns it has recognised.
     A row replaces an earlier one about the same person or encounter. Exit code 1 if a row was refused.
     """
-    if chosen["replaces"] and kind == "patients":
+    if replaces and kind == "patients":
         raise usage_error("--replace is not for patients", "remove a patient with caretrace patient forget")
-    source, refusals = _source_of_table(load_config(home_of_node(session), os.environ), chosen), _Refusals()
+    source, refusals = _source_of_table(load_config(home_of_node(session), os.environ), **chosen), _Refusals()
     found, rows, guess = _read_table(files_in(file), KINDS[kind], columns, source, refusals)
-    if chosen["replaces"] and not rows:
+    if replaces and not rows:
         raise CareTraceError(
             FormError.code, f"{file.name} has no usable row, so nothing was replaced", exit_code=Exit.USAGE
         )
-    stored = _send_rows(
-        session, kind, [] if chosen["dry_run"] else _join_departments([*rows.values()]), replaces=chosen["replaces"]
-    )
+    stored = _send_rows(session, kind, [] if dry_run else _join_departments([*rows.values()]), replaces=replaces)
     places = defaultdict[str, list[str]](list)
     for where, row in rows.items():
         if isinstance(row, ListedPatient):
@@ -87,27 +87,27 @@ def import_table(session: Session, kind: str, file: Path, columns: Sequence[str]
         del rows[where]
     listed = [[count, first, *why] for why, (count, first) in refusals.items()]
     refused, unused = sum(each[0] for each in listed), [each for each in KINDS[kind].titles if each not in found]
-    fields = {"kind": kind, "dry_run": chosen["dry_run"], "columns": found, "rows": len(rows), "refused": refused}
-    shown = {"readable" if chosen["dry_run"] else "stored": f"{len(rows)} rows", "refused": refused}
+    fields = {"kind": kind, "dry_run": dry_run, "columns": found, "rows": len(rows), "refused": refused}
+    shown = {"readable" if dry_run else "stored": f"{len(rows)} rows", "refused": refused}
     shown |= {"columns": [f"{field}={title}" for field, title in found.items()], "no column for": unused or None}
     text = f"{facts(shown.items())}\n\n{table(('REFUSED', 'FIRST AT', 'FIELD', 'WHY'), listed, '')}".strip()
     fields["refusals"] = [dict(zip(("count", "first", "element", "reason"), each, strict=True)) for each in listed]
     fields["shortened"], note = len({*stored.shortened}), f"{guess}\n{forms_note({*stored.shortened})}".strip()
-    sentence = (
-        f"{'Would store' if chosen['dry_run'] else 'Stored'} {len(rows):,} of {counted(len(rows) + refused, 'row')}."
-    )
+    sentence = f"{'Would store' if dry_run else 'Stored'} {len(rows):,} of {counted(len(rows) + refused, 'row')}."
     return Answer(fields, text, note, Exit.ERROR if refused else Exit.OK).headed(sentence, Mark.GOOD)
 
 
-def _source_of_table(config: Config, chosen: dict[str, Any]) -> LogSource:
+def _source_of_table(
+    config: Config, source: str | None, system: str | None, date_order: Literal["dmy", "mdy"] | None
+) -> LogSource:
     """Return how numbers and times are read. Encounters count by the day, so a missing zone does not matter."""
-    name, sources = chosen["source"], config.log_sources
-    if name is not None and name not in sources:
-        raise usage_error(f"config.toml has no source {name!r}", f"its sources: {', '.join(sources) or 'none'}")
-    source = sources[name] if name else next(iter(sources.values())) if len(sources) == 1 else LogSource()
-    system = chosen["system"] or source.system or config.patient_number_system
-    zone = source.zone or zone_name(sources) or "UTC"
-    return replace(source, system=system, zone=zone, date_order=chosen["date_order"] or source.date_order)
+    sources = config.log_sources
+    if source is not None and source not in sources:
+        raise usage_error(f"config.toml has no source {source!r}", f"its sources: {', '.join(sources) or 'none'}")
+    usual = sources[source] if source else next(iter(sources.values())) if len(sources) == 1 else LogSource()
+    system = system or usual.system or config.patient_number_system
+    zone = usual.zone or zone_name(sources) or "UTC"
+    return replace(usual, system=system, zone=zone, date_order=date_order or usual.date_order)
 
 
 def _read_table(

@@ -194,8 +194,8 @@ class ExportedFile:
                 write_record(folder, reads.read(missing)), len(added) - len(missing) + 1
             ):
                 registered = {"transaction": added[record].transaction, "registered": added[record].transaction}
-                name = {"file": f"records/{came['file']}"} if came["file"] else {}
-                records.add(shown[record] | registered | came | name)
+                name = {"file": f"records/{came.file}"} if came.file else {}
+                records.add(shown[record] | registered | came._asdict() | name)
                 progress.tell(count, len(added))
         return records.write()
 

@@ -36,7 +36,7 @@ from caretrace.operations.patient_names import (
     TypedName,
 )
 from caretrace.protocol.ids import IdKind
-from cli.command import Answer, Verb
+from cli.command import Answer, Verb, wants_json
 from cli.layout import facts, printable, table
 from cli.local_time import hospital_zone, local_time
 from cli.options import reading, user_name
@@ -322,7 +322,7 @@ def _confirm_patient(who: str, bundle: FilePatient, doubt: str, *, may_ask: bool
     Without a ``doubt``, a script needs no confirmation. With one, it has to name the number.
     """
     # A program that reads the output would never see the question.
-    is_seen = may_ask and sys.stdin.isatty() and sys.stderr.isatty() and not click.get_current_context().meta["as_json"]
+    is_seen = may_ask and sys.stdin.isatty() and sys.stderr.isatty() and not wants_json()
     but = f", but {doubt}" if doubt else ""
     if is_seen and click.confirm(f"The file is about {bundle.person}{but}. Is this {who}?", err=True):
         return True

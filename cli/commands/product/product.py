@@ -343,12 +343,12 @@ def _look_up_pack(session: Session, pack: One, *, in_hand: bool = True) -> tuple
     if proven is None:
         word = "no: no node can prove that a pack does not exist. Ask the node of another member too"
         return _verdict_answer(told, fields, word, "", Exit.UNVERIFIED), None
-    doubt = said_long_ago(proven.time_ms, session.genesis)
-    fields |= {"height": proven.height, "time": rfc3339(proven.time_ms), "current": not doubt}
+    doubt, moment = said_long_ago(proven.time_ms, session.genesis), rfc3339(proven.time_ms)
+    fields |= {"height": proven.height, "time": moment, "current": not doubt}
     is_sound = proven.verdict == told.verdict == "genuine" and not doubt
-    word = f"yes: the ledger said so at {fields['time']}, after block {proven.height}"
+    word = f"yes: the ledger said so at {moment}, after block {proven.height}"
     if told.verdict != proven.verdict == "genuine":
-        word = f"only the number: the ledger had it at {fields['time']}, after block {proven.height}"
+        word = f"only the number: the ledger had it at {moment}, after block {proven.height}"
     failure = Exit.USAGE if told.verdict == "scan-again" else Exit.UNVERIFIED
     return _verdict_answer(told, fields, word, doubt, Exit.OK if is_sound else failure), proof
 
@@ -628,14 +628,19 @@ def take_back(session: Session, pack: One, who: str | None) -> Answer:
 @click.option("--ward", metavar="NAME", help="Without serial numbers: the ward that got them.")
 @writing
 def undo(
-    session: Session, gtin: str, lot: str | None, numbers: list[str], quantity: int | None, **recipient: str | None
+    session: Session,
+    gtin: str,
+    lot: str | None,
+    numbers: list[str],
+    quantity: int | None,
+    who: str | None,
+    ward: str | None,
 ) -> Answer:
     """Return packs to stock that were dispensed or decommissioned by mistake in the last 10 days.
 
     Use it only if the packs never left your premises: they can be dispensed again at once. Destroyed packs cannot be
     returned. --quantity means the last packs that --patient or --ward got, or else the last decommissioned ones.
     """
-    who, ward = recipient["who"], recipient["ward"]
     if (who and ward) or (numbers and (who or ward)):
         raise usage_error("name the packs in one way", "serial numbers, or --quantity with either --patient or --ward")
     wish = named_packs(gtin, lot, numbers, quantity) | {"patient": who and find_did(session, who), "ward": ward}

@@ -19,7 +19,7 @@ from cli.layout import printable, table
 from cli.options import FOLDER, signing
 from cli.own_log import own_query
 from cli.progress import Progress
-from cli.record_files import write_record
+from cli.record_files import MissingRecord, write_record
 from cli.summary import Mark, Summary, counted
 
 
@@ -72,18 +72,21 @@ def export_records(
     out.mkdir(mode=0o700, parents=True, exist_ok=True)
     case = find_id(session, IdKind.CASE, case_id) if case_id else None
     reads = ManyReads(session, key, out.joinpath, purpose(code) if code else "", case)
-    came: list[Json] = []
+    came, rows, missing = list[Json](), list[list[object]](), dict[str, MissingRecord]()
     with Progress("fetched", "records") as progress:
         for record, read in write_record(out, reads.read(wanted)):
-            came.append({"record": record} | read)
+            came.append({"record": record} | read._asdict())
+            if isinstance(read, MissingRecord):
+                missing[record] = read
+                rows.append([record, None, None, read.why])
+            else:
+                rows.append([record, read.file, read.bytes, "read"])
             progress.tell(len(came), len(wanted))
-    missing = [each for each in came if not each["file"]]
-    rows = [[each["record"], each["file"] or "-", each.get("bytes"), each.get("why") or "read"] for each in came]
     text = table(["RECORD", "FILE", "BYTES", "WHAT CAME OF IT"], rows, "no records")
     lacks = fields_of(listed.gaps, listed.ehr_copies, is_withheld=listed.is_withheld)
     fields = {"out": str(out), "records": came, "missing": len(missing)} | lacks
-    is_later = any(each["try_again"] for each in missing) or will_pass(listed.gaps)
+    is_later = any(each.try_again for each in missing.values()) or will_pass(listed.gaps)
     done = Answer(fields, text, notes, exit_code=Exit.UNREACHABLE if is_later else Exit.REFUSED if missing else Exit.OK)
     sentence = f"Wrote {len(came) - len(missing):,} of {counted(len(came), 'record')} to {out}."
-    failures = table(["RECORD", "NOT READ, BECAUSE"], [[each["record"], each["why"]] for each in missing], "")
+    failures = table(["RECORD", "NOT READ, BECAUSE"], [[record, each.why] for record, each in missing.items()], "")
     return done.summarised(lambda: Summary(sentence, body=failures, mark=Mark.WARNING if notes else Mark.GOOD))

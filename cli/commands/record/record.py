@@ -80,7 +80,7 @@ from caretrace.protocol.record import (
     release_preimage,
 )
 from caretrace.protocol.signatures import sign
-from cli.command import Answer, Noun
+from cli.command import Answer, Noun, wants_json
 from cli.commands.record.options import adding_again, again_query
 from cli.consent_text import category_words
 from cli.layout import facts, for_a_file, in_local_time, is_brief, printable, short, table
@@ -294,9 +294,7 @@ def _fetch(session: Session, record: str) -> Record:
 @click.option("--as", "who", metavar="NAME", help="Who reads.  [the only key in the wallet]")
 @click.option("--out", metavar="FILE", type=FILE, help="Where to write it.  [standard output]")
 @signing
-@click.pass_context
 def get(
-    ctx: click.Context,
     session: Session,
     record_id: str,
     code: str | None,
@@ -319,7 +317,7 @@ def get(
     # Imported late: only reading needs it.
     from caretrace.client.reading import ReadRequest, read_record, resolved, warnings_about
 
-    if out is None and ctx.meta["as_json"]:
+    if out is None and wants_json():
         raise usage_error("--json requires --out FILE", "--out FILE")
     key, place, views = session.only_key(who), out or _StandardOutput(), None
     if study_id or access:
@@ -865,7 +863,7 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
         _require_custodian(session, versions)
     # Scripts name the whole id, and may run at a terminal too.
     is_typed = record_id != record and sys.stdin.isatty() and sys.stderr.isatty()
-    if asked and is_typed and not yes and not click.get_current_context().meta["as_json"]:
+    if asked and is_typed and not yes and not wants_json():
         _confirm_erasure(record, known, len(asked))
     calls = [RequestErasure(IdKind.RECORD.parse(version)) for version in asked]
     secrets = session.open(key)

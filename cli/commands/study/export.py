@@ -25,7 +25,7 @@ from caretrace.answers.gaps import RecordGap
 from caretrace.answers.study import ExportHospitals, SealedExportStep
 from caretrace.client.errors import CareTraceError, Exit, hint_for
 from caretrace.client.fetching import asked_again
-from caretrace.client.http import Json, from_hex, part_of
+from caretrace.client.http import Json, from_hex
 from caretrace.client.lookup import ask
 from caretrace.client.sending import require_protocol
 from caretrace.client.session import Session
@@ -241,7 +241,7 @@ def _fetch(session: Session, key: Key, secrets: Mapping[str, bytes], members: _M
         "permitting": len(last),
         "incomplete": parts.incomplete,
     }
-    criteria = len(part_of(msgspec.structs.asdict(newest.plan or PLAIN_PLAN), "include", list[list[str]]))
+    criteria = len((newest.plan or PLAIN_PLAN).include)
     patients = _unlocked(parts.patients(custodians), set(last), criteria)
     if criteria:
         patients = _at_least(session.genesis.parameters.study_count_min, patients, parts)

@@ -267,8 +267,9 @@ def approve(session: Session, study_id: str, protocol: Path, with_names: bool, w
             f"{protocol} is not the protocol of version {newest.version}, whose SHA-256 is {newest.protocol[:16]}.."
         )
         raise CareTraceError("study.other_version", detail, hint="ask the researcher for the newest protocol")
-    shown = msgspec.structs.asdict(newest.plan or PLAIN_PLAN)
-    plan = part_of({"plan": [shown[name] for name in Plan.__struct_fields__]}, "plan", Plan)
+    asked = newest.plan or PLAIN_PLAN
+    shown = msgspec.structs.asdict(asked)
+    plan = part_of({"plan": [asked.include, asked.dates, asked.names]}, "plan", Plan)
     if plan.names and not with_names:
         raise usage_error("this study asks for records with names", "if the board has approved that, add --with-names")
     done = write(
