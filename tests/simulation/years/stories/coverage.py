@@ -22,13 +22,15 @@ class Summary(msgspec.Struct):
     done: list[Step]
     refusals: list[str]
     decisions: dict[int, int]
+    served: dict[str, int]
     processor_s: float
 
     @classmethod
     def of(cls, report: Report) -> Self:
         done = [step for number, step in enumerate(report.steps, 1) if number not in report.refusals]
         refusals = [f"{report.steps[number - 1].event} ({code})" for number, code in report.refusals.items()]
-        return cls(report.seed, [*map(str, report.breaches)], done, refusals, {**report.decisions}, report.processor_s)
+        breaches = [*map(str, report.breaches)]
+        return cls(report.seed, breaches, done, refusals, {**report.decisions}, {**report.served}, report.processor_s)
 
 
 class Journal:
@@ -57,6 +59,7 @@ class Coverage:
         self.pairs: set[tuple[str, str]] = set()
         self.pairs_of_one_person: set[tuple[str, str]] = set()
         self.decisions: Counter[int] = Counter()
+        self.served: Counter[str] = Counter()
         self.refusals: Counter[str] = Counter()
 
     def add(self, story: Summary) -> None:
@@ -69,6 +72,7 @@ class Coverage:
             if one.person == other.person:
                 self.pairs_of_one_person.add((one.event, other.event))
         self.decisions.update(story.decisions)
+        self.served.update(story.served)
         self.refusals.update(story.refusals)
 
     @property
@@ -83,6 +87,7 @@ class Coverage:
                 f"{self.stories} stories with {self.events.total()} events",
                 f"  {self.processor_s:.0f} s of processor time",
                 *(f"  law {law}, {words}: {self.decisions[law]} decisions" for law, words in LAWS.items()),
+                f"  facts served: {_some(f'{times} through {way}' for way, times in self.served.most_common())}",
                 f"  events that never ran: {_some(name for name, times in self.events.items() if not times)}",
                 f"  refused: {_some(f'{times} x {what}' for what, times in self.refusals.most_common())}",
                 f"  {len(pairs) - len(missing)} of {len(pairs)} ordered pairs of events ran. Missing: {_some(missing)}",

@@ -61,6 +61,8 @@ class Answer:
     kinds: Collection[str] = KINDS
     served: list[Served] = field(default_factory=list)
     gaps: list[Gap] = field(default_factory=list)
+    unread: set[tuple[str, str]] = field(default_factory=set)
+    """The hospital and the kind of each record that it lists, but could not open. That excuses only a lack."""
     as_of_s: dict[tuple[str, str], float] = field(default_factory=dict)
     """When each hospital says that it last asked its EHR for a kind."""
     looks: set[Look] | None = None
@@ -93,6 +95,10 @@ class Judge:
     def __init__(self, world: World) -> None:
         self.breaches: list[Breach] = []
         self.decisions: Counter[int] = Counter()
+        self.served: Counter[str] = Counter()
+        """The number of facts that each way out has given."""
+        self.missed: list[Fact] = []
+        """The facts that somebody with a right to them has not got. Clear it when the hospitals' state changes."""
         self._world = world
         self._looks: dict[tuple[Person, Look], Fact] = {}
         self._misfiled_s: dict[tuple[Person, str], float] = {}
@@ -103,6 +109,7 @@ class Judge:
             self.breaches.append(breach)
 
     def check(self, answer: Answer) -> None:
+        self.served[answer.way] += len(answer.served)
         for served in answer.served:
             self._check_served(answer, served)
         for fact in self._world.facts_of(answer.about):
@@ -156,8 +163,9 @@ class Judge:
         person, current = answer.about, {each.marker for each in answer.served if each.is_current}
         if person.why_closed(answer.asker, fact, fact.now):
             self.decisions[2] += 1
-        elif person.is_open(answer.asker, fact):
-            is_explained = answer.withholds(fact) or any(
+        elif person.is_open(answer.asker, fact) and not answer.withholds(fact):
+            self.missed += [fact] * (fact.now.marker not in current)
+            is_explained = (fact.hospital, fact.kind) in answer.unread or any(
                 each is None or each.is_deleted or each.owner is not person or each.marker in current
                 for each in answer.may_show(fact)
             )
@@ -174,7 +182,8 @@ class Judge:
                 self.require(look in answer.looks, 3, "the list", lacks)
 
     def check_report(self, hospital: str, command: str, *, is_good: bool) -> None:
-        """Check a command that reports on a hospital's node."""
-        lost = [str(each) for each in self._world.facts if each.hospital == hospital and each.is_lost]
-        words = f"{command} reports success at {hospital}, which has lost {', '.join(lost)}"
-        self.require(not (is_good and lost), 5, command, words)
+        """Check a command that reports on a hospital's node. Only the node has the facts that were imported."""
+        here = (each for each in self._world.facts if each.hospital == hospital and each.is_imported)
+        if lost := [str(each) for each in here if each.is_lost or (command == "health" and each in self.missed)]:
+            words = f"{command} reports success at {hospital}, which has lost {', '.join(lost)}"
+            self.require(not is_good, 5, command, words)

@@ -107,6 +107,7 @@ class Scene:
     async def everybody_asks(self, least_curiosity: float = 0) -> None:
         """Let the nodes finish their work. Then ask about the people concerned through every way out, in any order."""
         await self.town.let_pass(minutes=1, working_s=1)
+        self.judge.missed.clear()
         curiosity = max(self.curiosity, least_curiosity)
         for person in self.concerned:
             ways = self.chance.sample(WAYS_OUT, len(WAYS_OUT))

@@ -7,7 +7,7 @@ import traceback
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import ExitStack, nullcontext
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from importlib import import_module
 from random import Random
@@ -65,6 +65,7 @@ class Report:
     refusals: dict[int, str] = field(default_factory=dict)
     breaches: dict[Breach, int] = field(default_factory=dict)
     decisions: Counter[int] = field(default_factory=Counter)
+    served: Counter[str] = field(default_factory=Counter)
     trace: list[str] = field(default_factory=list)
     fingerprint: str = ""
     """A digest of the last block, if the story came to its end."""
@@ -123,7 +124,7 @@ class _Story:
         self._world = World(self._chance)
         self._curiosity = self._chance.choice(CURIOSITIES)
         self._judge = Judge(self._world)
-        self.report.decisions = self._judge.decisions
+        self.report.decisions, self.report.served = self._judge.decisions, self._judge.served
         self._lines_read = 0
 
     def drawn(self, town: Town, length: int, without: Collection[str]) -> Iterator[Step]:
@@ -165,6 +166,8 @@ class _Story:
         end = Scene(town, self._world, self._judge, self._world.people[0], "north", Random(0))
         end.concerned = self._world.people
         await end.everybody_asks(math.inf)
+        for at in town.ehrs:
+            await replace(end, at=at).is_healthy()
         self.report.fingerprint = sha256(repr(town.sites["west"].node.chain.head.header).encode()).hexdigest()[:16]
         self._note_breaches()
 

@@ -127,6 +127,15 @@ def test_a_missing_fact_needs_a_gap_of_its_hospital_and_kind_or_an_older_copy() 
     assert case.broken_by(as_of_s={("north", "Condition"): 101}) == [4]
 
 
+def test_a_record_that_does_not_open_excuses_only_the_lack_of_a_fact_like_it() -> None:
+    case = Case()
+
+    assert case.broken_by(unread={("north", "Condition")}) == []
+    assert case.broken_by(unread={("south", "Condition"), ("north", "Observation")}) == [4]
+    case.fact.change(200, owner=case.other)
+    assert case.broken_by(served=case.served, unread={("north", "Condition")}) == [1]
+
+
 def test_a_moved_fact_may_be_served_only_from_a_copy_that_is_older_than_the_move() -> None:
     case = Case()
     case.fact.change(200, owner=case.other)
@@ -151,9 +160,19 @@ def test_the_patients_list_must_have_each_reader_with_each_record() -> None:
     assert case.broken_by(Asker.PATIENT, served=case.served, looks={Look(Asker.WARD, "r-1")}) == [3]
 
 
+def test_health_must_not_be_good_while_a_gap_hides_an_imported_record() -> None:
+    case = Case()
+    case.fact.is_imported = True
+    case.broken_by(gaps=[Gap()])
+
+    case.judge.check_report("north", "health", is_good=True)
+
+    assert [each.law for each in case.judge.breaches] == [5]
+
+
 def test_success_must_not_be_reported_while_a_record_is_lost() -> None:
     case = Case()
-    case.fact.is_lost = True
+    case.fact.is_imported = case.fact.is_lost = True
 
     for hospital, is_good in (("north", False), ("south", True), ("north", True)):
         case.judge.check_report(hospital, "health", is_good=is_good)

@@ -1,6 +1,6 @@
 """The ways by which a person's facts leave a hospital. Each asks as its user would, and reports what it was given.
 
-To add one, write a function that returns an ``Answer``, and decorate it with ``way_out``.
+To add one, write a function that fills an ``Answer``, and decorate it with ``way_out``.
 """
 
 import json
@@ -80,7 +80,7 @@ async def export_own_file(town: Town, _world: World, answer: Answer) -> None:
             continue
         folder = Path(said["out"])
         records = json.loads((folder / "records.json").read_text())
-        _note_files(answer, folder, records)
+        _note_files(town, answer, folder, records)
         answer.unproved += _why_unproved(folder)
         answer.looks |= _looks_in(town, json.loads((folder / "looks.json").read_text()))
 
@@ -218,13 +218,19 @@ def _note_gaps(answer: Answer, said: Json) -> None:
         answer.gaps += [Gap()] * (not is_empty and error["code"] not in SILENT_REFUSALS)
 
 
-def _note_files(answer: Answer, folder: Path, files: Iterable[Json]) -> None:
+def _note_files(town: Town, answer: Answer, folder: Path, files: Iterable[Json]) -> None:
     for each in files:
         if each["file"]:
             text = (folder / each["file"]).read_text()
             answer.served += _served(text, each["record"], is_current=each.get("newest") in (None, each["record"]))
-        elif not each["why"].startswith(SILENT_REFUSALS):
-            answer.gaps.append(Gap())
+        else:
+            _note_unread(town, answer, each["record"], each["why"])
+
+
+def _note_unread(town: Town, answer: Answer, record: str, why: str) -> None:
+    town.calendar.tell("", f"{record} is not read: {why}")
+    if not why.startswith((*SILENT_REFUSALS, "record.misfiled")):
+        answer.unread.add(town.origin_of(record))
 
 
 def _note_bundle(answer: Answer, kind: str, bundle: Json) -> None:
@@ -252,27 +258,27 @@ async def _export_records(town: Town, answer: Answer, key: Key, ground: str) -> 
     line = f"record export --patient {key.did} {ground} --as {key.signer} --out {folder}"
     _, said = await town.run(line, key.node, key.signer)
     _note_gaps(answer, said)
-    _note_files(answer, folder, said.get("records", ()))
+    _note_files(town, answer, folder, said.get("records", ()))
 
 
 def _read_by_library(town: Town, answer: Answer, key: Key, purpose: str | None, *, every_version: bool = False) -> None:
     records = town.library(key.node, key.signer).records
-
-    def attempt(operation: Callable, *arguments: str, **options: object) -> object:
-        try:
-            return operation(*arguments, **options)
-        except CareTraceError as error:
-            town.calendar.tell(key.signer, f"{operation.__name__}{arguments}: {error.code}")
-            _note_gaps(answer, {"error": {"code": error.code}})
-            return None
-
-    listed = attempt(records.of_patient, key.did)
-    town.calendar.tell(key.signer, f"{listed} lacks {getattr(listed, 'incomplete', ())}")
-    _note_gaps(answer, {name: msgspec.to_builtins(getattr(listed, name, ())) for name in ("incomplete", "ehr_copies")})
-    for each in listed or ():
+    try:
+        listed = records.of_patient(key.did)
+    except CareTraceError as error:
+        town.calendar.tell(key.signer, f"{key.did} is not listed: {error.code}")
+        _note_gaps(answer, {"error": {"code": error.code}})
+        return
+    town.calendar.tell(key.signer, f"{listed} lacks {listed.incomplete}")
+    _note_gaps(answer, msgspec.to_builtins({"incomplete": listed.incomplete, "ehr_copies": listed.ehr_copies}))
+    for each in listed:
         is_current = each.newest == each.record and not each.entered_in_error
-        if (is_current or every_version) and (read := attempt(records.read, each.record, purpose=purpose)):
-            answer.served += _served(read.content.decode(), each.record, is_current=is_current)
+        try:
+            if is_current or every_version:
+                content = records.read(each.record, purpose=purpose).content
+                answer.served += _served(content.decode(), each.record, is_current=is_current)
+        except CareTraceError as error:
+            _note_unread(town, answer, each.record, error.code)
 
 
 def _looks_in(town: Town, listed: Json) -> set[Look]:
