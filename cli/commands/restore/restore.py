@@ -137,7 +137,7 @@ def _recover(
     since = datetime.strptime(begun.backup, TIME_FORMAT).replace(tzinfo=UTC)
     words = (
         f"The backup is from {since:%Y-%m-%d %H:%M} UTC. The node cannot list these later losses: lines of the access "
-        "log,\npatients' names and numbers, new keys of labels and of staff, and goods that have arrived.\n"
+        "log, patients' names and numbers, new keys of labels and of staff, and goods that have arrived.\n"
         f"The node has new keys, and is stopped. Start it, and make a backup: {start}"
     )
     return answer_with_damage(
