@@ -25,6 +25,7 @@ from caretrace.client.http import Node
 from caretrace.client.locator import DAMAGED_HINT, TESTNET_FILE, pid_holding
 from caretrace.protocol.genesis import Genesis, load_file
 from cli.home import end_holder, home_option, running_pid, start_holding
+from cli.layout import for_standard_error, is_terminal
 from cli.options import FOLDER
 from cli.running import start_in_background
 from node.config import Home
@@ -638,7 +639,7 @@ class Stage:
 
     def say(self, words: str) -> None:
         """Show a line of text."""
-        click.echo(f"    {words}", err=True)
+        click.echo(for_standard_error(f"    {words}", "  "), err=True)
 
     def run(self, *arguments: str, expect: int = Exit.OK, show: bool = True, cwd: Path | None = None) -> dict[str, Any]:
         """Run one command with ``--json`` and return its answer.
@@ -663,7 +664,7 @@ class Stage:
         done = self._process(arguments, json_too=False, cwd=None)
         if done.returncode != Exit.OK:
             raise _surprise(arguments, done.stderr.strip())
-        for line in done.stdout.splitlines():
+        for line in (done.stdout or "").splitlines():
             click.echo(f"    {line}", err=True)
 
     def refused(self, *arguments: str, exit_code: Exit, code: str, cwd: Path | None = None) -> None:
@@ -685,7 +686,9 @@ class Stage:
         command = [sys.executable, "-P", "-m", "cli.main", *arguments, *(["--json"] if json_too else [])]
         return subprocess.run(
             command,
-            capture_output=True,
+            # A command fits its answer to a terminal only if it writes there itself.
+            stdout=sys.stderr if not json_too and is_terminal() and sys.stderr.isatty() else subprocess.PIPE,
+            stderr=subprocess.PIPE,
             text=True,
             timeout=_COMMAND_TIMEOUT_S,
             cwd=cwd or self.folder,
