@@ -194,8 +194,6 @@ def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> Answ
         passphrase = Passphrases(new_passphrase_file).choose(key.name)
     fresh = _fresh_keys(key, passphrase)
     told = _have_named(session, key, fresh, secrets, passphrase)
-    # Requests to a node over the network are signed with the new keys, which are still in their own file.
-    _take_place(key, fresh)
     fields = {
         "name": key.name,
         "did": encode_did(key.did),
@@ -206,7 +204,10 @@ def rotate(session: Session, who: str, new_passphrase_file: Path | None) -> Answ
     }
     done = Answer(fields, facts(fields.items()))
     said = done.said(f"{key.name} has new keys, and the same DID.", f"the old ones: {_retired_file(key)}")
-    return with_who_still_acts(session, said, key, key.did)
+    # Requests to a node over the network are signed with the new keys, which are still in their own file.
+    whole = with_who_still_acts(session, said, key, key.did)
+    _take_place(key, fresh)
+    return whole
 
 
 def _fresh_keys(key: Key, passphrase: bytes | None) -> KeyFile:
