@@ -135,7 +135,7 @@ def ask(session: Session, operation: Operation[Q, A], question: Q) -> tuple[A, J
         CareTraceError: the node is not reachable, refused the request, or sent an invalid answer.
     """
     method, _, template = operation.name.partition(" ")
-    if method == "POST":
+    if method == "POST" and not operation.in_url:
         if unfilled := _PARAMETER.search(template):
             raise usage_error(f"{operation.name} needs its {unfilled[1]}", f"add .at({unfilled[1]}=…) to the operation")
         fields = session.node.post(template, question, Json)
@@ -143,6 +143,8 @@ def ask(session: Session, operation: Operation[Q, A], question: Q) -> tuple[A, J
         path, query = _path_and_query(template, question)
         if operation.pages:
             fields = fetch_all(session, path, *operation.pages, **query)
+        elif method == "POST":
+            fields = session.node.send(path, Json, **query)
         else:
             fields = session.node.get(path, Json, **query)
     return as_answer({"next": None} | fields, operation.answer), fields

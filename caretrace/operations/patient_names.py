@@ -1,8 +1,9 @@
 """What a hospital's desk asks its node about patients' numbers and files."""
 
+from datetime import date
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 
 from caretrace.answers import patient_names as answers
 from caretrace.answers.closures import UndoneClaim
@@ -108,6 +109,14 @@ class NameSearch(Struct, forbid_unknown_fields=True):
     by: ShortText = ""
 
 
+class SearchesQuestion(Struct, frozen=True, omit_defaults=True):
+    """The number of a patient whom the searches have shown, and their first and last day."""
+
+    number: str | None = None
+    first: date | None = field(default=None, name="from")
+    last: date | None = field(default=None, name="to")
+
+
 NUMBER_HISTORY = Operation("GET /v1/patient-numbers/moves", OneNumber, answers.NumberHistory)
 MOVE_NUMBERS = Operation("POST /v1/patient-numbers/moves", NumbersToMove, answers.MoveProgress)
 FORGET_NAME = Operation("POST /v1/patient-names/forget", NameToForget, answers.ForgottenName)
@@ -122,3 +131,4 @@ OTHER_FILES = Operation("GET /v1/patient-files/other-files", OfPatient, answers.
 SEPARATE_FILES = Operation("POST /v1/patient-files/separations", Separation, answers.OtherFileList)
 NAME_PATIENT = Operation("POST /v1/patient-names", TypedName, answers.PatientMatch)
 FIND_PATIENTS = Operation("POST /v1/patient-names/find", NameSearch, answers.PatientMatches)
+SEARCHES = Operation("GET /v1/patient-names/searches", SearchesQuestion, answers.PatientSearchNotes)

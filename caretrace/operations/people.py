@@ -13,10 +13,11 @@ class OfPerson(Struct, frozen=True):
 
 
 class PersonQuestion(Struct, frozen=True, omit_defaults=True):
-    """A person's DID. With ``keys``, only their keys are asked for."""
+    """A person's DID. With ``keys``, only their keys are asked for. ``choosing`` asks for a practitioner's name."""
 
     did: str
     keys: bool = False
+    choosing: bool = False
 
 
 class OfMember(Struct, frozen=True, omit_defaults=True):

@@ -19,6 +19,31 @@ class CorrectionsQuestion(Struct, frozen=True, kw_only=True, omit_defaults=True)
     open: bool = False
 
 
+class MisfiledQuestion(Struct, frozen=True, omit_defaults=True):
+    """The ``next`` of the previous page, and the categories to drop because nobody has stated them."""
+
+    after: str = ""
+    unstated: tuple[str, ...] = ()
+
+
+class Refiling(Struct, frozen=True, omit_defaults=True):
+    """A record to classify again. The person ``by`` states that it is ``not_about`` some topics."""
+
+    record: str
+    unstated: tuple[str, ...] = ()
+    not_about: tuple[str, ...] = ()
+    by: str = ""
+
+
+class MixupRepair(Struct, frozen=True, omit_defaults=True):
+    """A patient, and the doubtful records that the person ``by`` wants to ``join`` or to ``split``."""
+
+    patient: str
+    join: tuple[str, ...] = ()
+    split: tuple[str, ...] = ()
+    by: str = ""
+
+
 RECORD = Operation("GET /v1/records/{record}", OneRecord, answers.Record)
 CORRECTIONS = Operation("GET /v1/corrections", CorrectionsQuestion, answers.CorrectionPage, Pages("corrections"))
 CORRECTION = Operation("GET /v1/records/{record}/correction", OneRecord, answers.Correction)
@@ -26,3 +51,8 @@ ERASURES = Operation("GET /v1/erasures", NoQuestion, answers.ErasurePage, Pages(
 ERASURE = Operation("GET /v1/records/{record}/erasure", OneRecord, answers.Erasure)
 MIXED_UP_RECORDS = Operation("GET /v1/mixed-up-records", OfPatient, answers.MixedUpRecords)
 REFUSED_REGISTRATIONS = Operation("GET /v1/vault/refused", NoQuestion, answers.RefusedRegistrations)
+RETRY_REFUSED = Operation("POST /v1/vault/refused/retry", NoQuestion, answers.RefusedRegistrations, in_url=True)
+DISCARD_REFUSED = Operation("POST /v1/vault/refused/discard", NoQuestion, answers.RefusedRegistrations, in_url=True)
+MISFILED_RECORDS = Operation("GET /v1/misfiled-records", MisfiledQuestion, answers.MisfiledPage)
+REFILE = Operation("POST /v1/records/{record}/refile", Refiling, answers.FiledRecord, in_url=True)
+REPAIR_MIXUPS = Operation("POST /v1/mixed-up-records", MixupRepair, answers.MixedUpRecords, in_url=True)

@@ -1,9 +1,14 @@
 """What an operator asks a node about its copies of the hospital's EHR."""
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import Meta, Struct
 
 from caretrace.answers import source as answers
-from caretrace.operations.operation import NoQuestion, OfPatient, Operation
+from caretrace.operations.operation import NoQuestion, OfPatient, Operation, ShortText
+
+RESOURCE_NAME = r"[A-Z][A-Za-z]{1,63}/(?!\.+\Z)[A-Za-z0-9._-]{1,512}"
+ResourceName = Annotated[str, Meta(pattern=rf"\A{RESOURCE_NAME}\Z")]
 
 
 class ProblemsQuestion(Struct, frozen=True, omit_defaults=True):
@@ -12,6 +17,26 @@ class ProblemsQuestion(Struct, frozen=True, omit_defaults=True):
     limit: int | None = None
 
 
+class FileToPull(Struct, forbid_unknown_fields=True, omit_defaults=True):
+    """The patient whose file is compared with the EHR, and the answers to questions about its entries.
+
+    ``other_person`` is the number of a patient of the EHR who does not belong in the file.
+    """
+
+    patient: ShortText
+    answers: dict[ResourceName, ShortText] = {}
+    other_person: ShortText = ""
+
+
+class DeletedResources(Struct, forbid_unknown_fields=True):
+    """The names of resources that the EHR has deleted."""
+
+    names: Annotated[list[ResourceName], Meta(max_length=100)]
+    system: ShortText = ""
+
+
 SOURCE = Operation("GET /v1/source", NoQuestion, answers.SourceStatus)
 PROBLEMS = Operation("GET /v1/source/problems", ProblemsQuestion, answers.SourceProblems)
 COPIED_FILE = Operation("GET /v1/source/files", OfPatient, answers.SourceFile)
+PULL_FILE = Operation("POST /v1/source/files", FileToPull, answers.SourceFile)
+WITHDRAW_DELETED = Operation("POST /v1/source/deletions", DeletedResources, answers.Withdrawals)

@@ -2,22 +2,24 @@
 
 import os
 import secrets
-from typing import Any, get_args
-from urllib.parse import quote
+from typing import Any, cast, get_args
 
 import click
 import msgspec
 
 from caretrace.answers.people import MailAddresses
 from caretrace.client.errors import CareTraceError
+from caretrace.client.lookup import ask
 from caretrace.client.session import Session
 from caretrace.keys.did import encode_did
+from caretrace.operations.mail import CHOOSE_MAIL, CONFIRM_MAIL, END_MAIL, MAIL, Language, MailChoice, MailCode
+from caretrace.operations.people import OfPerson
 from cli.command import Answer, Noun
 from cli.layout import facts, printable
 from cli.options import reading, signing
 from cli.session import home_of_node
 from node.config import load_config
-from node.mail.messages import Language, MailError, MailServer, Message, MessageRefusedError, parse_address, single_text
+from node.mail.messages import MailError, MailServer, Message, MessageRefusedError, parse_address, single_text
 
 _PAGE = "see docs/operating/mail.md"
 _who = click.option("--as", "who", metavar="NAME", help="Who gets the messages.  [the only key]")
@@ -38,16 +40,17 @@ def mail() -> None:
 @click.option("--names/--no-names", default=None, help="Name the clinician in each message.  [as before, or no]")
 @_who
 @signing
-def turn_on(session: Session, address: str, language: str | None, names: bool | None, who: str | None) -> Answer:
+def turn_on(session: Session, address: str, language: Language | None, names: bool | None, who: str | None) -> Answer:
     """Ask your own hospital for messages. It first sends a code to the address.
 
     You also get messages about the people for whom you act. No message says what was read. Run this again to change
     the address or an option.
     """
-    before = _ask(session, who).confirmed
-    language = language or (before.language if before else "en")
+    session, did = _as_addressee(session, who)
+    before = ask(session, MAIL, OfPerson(did))[0].confirmed
+    language = language or cast("Language", before.language if before else "en")
     names = bool(before and before.names) if names is None else names
-    return _shown(_ask(session, who, "", {"address": address, "language": language, "names": names}))
+    return _shown(ask(session, CHOOSE_MAIL.at(did=did), MailChoice(address, language, names))[0])
 
 
 @mail.command("confirm", example="caretrace mail confirm 1234 5678 --as pia --node north")
@@ -56,7 +59,8 @@ def turn_on(session: Session, address: str, language: str | None, names: bool | 
 @signing
 def confirm(session: Session, code: tuple[str, ...], who: str | None) -> Answer:
     """Confirm your address with the code that it got. Your previous address is told."""
-    return _shown(_ask(session, who, "/confirm", {"code": " ".join(code)}))
+    session, did = _as_addressee(session, who)
+    return _shown(ask(session, CONFIRM_MAIL.at(did=did), MailCode(" ".join(code)))[0])
 
 
 @mail.command("off", example="caretrace mail off --as pia --node north")
@@ -64,7 +68,8 @@ def confirm(session: Session, code: tuple[str, ...], who: str | None) -> Answer:
 @signing
 def turn_off(session: Session, who: str | None) -> Answer:
     """Stop the messages, and remove your address. It gets a last message that says so."""
-    return _shown(_ask(session, who, "/off", {}))
+    session, did = _as_addressee(session, who)
+    return _shown(ask(session, END_MAIL, OfPerson(did))[0])
 
 
 @mail.command("show", example="caretrace mail show --as pia --node north")
@@ -72,14 +77,13 @@ def turn_off(session: Session, who: str | None) -> Answer:
 @signing
 def show(session: Session, who: str | None) -> Answer:
     """Show where your messages go."""
-    return _shown(_ask(session, who))
+    session, did = _as_addressee(session, who)
+    return _shown(ask(session, MAIL, OfPerson(did))[0])
 
 
-def _ask(session: Session, who: str | None, action: str = "", body: dict[str, Any] | None = None) -> MailAddresses:
+def _as_addressee(session: Session, who: str | None) -> tuple[Session, str]:
     did = encode_did(session.only_key(who).did)
-    node = session.asking_as(did).node
-    path = f"/v1/people/{quote(did)}/mail{action}"
-    return node.get(path, MailAddresses) if body is None else node.post(path, body, MailAddresses)
+    return session.asking_as(did), did
 
 
 def _shown(found: MailAddresses) -> Answer:

@@ -121,4 +121,4 @@ def show_practitioner(session: Session, who: str) -> Answer:
 
     Patients can check whose code they have before they consent. Over the network, they get 20 strangers' names a day.
     """
-    return show_person(session, who, choosing="true")
+    return show_person(session, who, is_choosing=True)

@@ -19,16 +19,23 @@ import msgspec
 
 from caretrace.answers.source import (
     ExportedPatient,
-    SourceFile,
     SourceProblem,
     SourceStatus,
-    Withdrawals,
 )
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.lookup import ask, find_id
 from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion, OfPatient
-from caretrace.operations.source import COPIED_FILE, PROBLEMS, SOURCE, ProblemsQuestion
+from caretrace.operations.source import (
+    COPIED_FILE,
+    PROBLEMS,
+    PULL_FILE,
+    SOURCE,
+    WITHDRAW_DELETED,
+    DeletedResources,
+    FileToPull,
+    ProblemsQuestion,
+)
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Noun
 from cli.home import as_owner
@@ -211,8 +218,7 @@ def pull(session: Session, patient: str, answers: tuple[str, ...], other_person:
     NUMBER is the hospital's number of the patient, or their DID.
     """
     stated = dict(_parse_answer(session, each) for each in answers)
-    body = {"patient": patient, "answers": stated} | ({} if other_person is None else {"other_person": other_person})
-    found = session.node.post("/v1/source/files", body, SourceFile)
+    found, _ = ask(session, PULL_FILE, FileToPull(patient, stated, other_person or ""))
     with Progress("left to search:", "types") as progress:
         while found.left and not found.failure:
             progress.tell(len(found.left))
@@ -324,8 +330,8 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str, 
             deleted = index.deleted()
     withdrawn = 0
     for first in range(0, len(deleted), DELETIONS_AT_ONCE):
-        body = {"names": deleted[first : first + DELETIONS_AT_ONCE], "system": system}
-        withdrawn += _patiently(partial(session.node.post, "/v1/source/deletions", body, Withdrawals)).withdrawn
+        some = DeletedResources(deleted[first : first + DELETIONS_AT_ONCE], system)
+        withdrawn += _patiently(partial(ask, session, WITHDRAW_DELETED, some))[0].withdrawn
     _patiently(partial(session.node.post, "/v1/source/reports", _report(index, missing), SourceStatus))
     fields = {"patients": standings, "records": results, "problems": refused, "skipped": index.skipped}
     fields |= {

@@ -3,10 +3,11 @@
 from collections.abc import Awaitable
 from typing import Annotated
 
-import msgspec
 from fastapi import Path, Request
 
 from caretrace.answers.people import MailAddress, MailAddresses
+from caretrace.operations import mail as operations
+from caretrace.operations.mail import MailChoice, MailCode
 from node.api import rights
 from node.api.replies import (
     ProblemError,
@@ -21,23 +22,9 @@ from node.api.routes import (
 from node.api.services import Services
 from node.contracts.entries import PEOPLE, present_name
 from node.mail.mailer import Mailbox, Subscriber
-from node.mail.messages import Language, MailError, readable_address
+from node.mail.messages import MailError, readable_address
 
 Addressee = Annotated[str, Path(max_length=64, description="the DID of the person who gets the messages")]
-
-
-class MailChoice(msgspec.Struct, forbid_unknown_fields=True):
-    """An e-mail address, the language of its messages, and whether they may contain ``names``."""
-
-    address: str
-    language: Language = "en"
-    names: bool = False
-
-
-class MailCode(msgspec.Struct, forbid_unknown_fields=True):
-    """The code that was sent to an address."""
-
-    code: Annotated[str, msgspec.Meta(max_length=64)]
 
 
 class MailRoutes:
@@ -48,14 +35,14 @@ class MailRoutes:
         self._mail = services.mailer.subscriptions
         self._ledger = services.ledger
 
-    @route("GET /v1/people/{did}/mail", reveals=Reveals.REGISTRATION, people=rights.person_in_path)
+    @route(operations.MAIL.name, reveals=Reveals.REGISTRATION, people=rights.person_in_path)
     async def mail(self, did: Addressee) -> MailAddresses:
         """A person's ``confirmed`` address, and a ``pending`` one that waits for its code."""
         who = person(did, "did")
         return await self._answer(who, self._mail.show(who))
 
     @route(
-        "POST /v1/people/{did}/mail",
+        operations.CHOOSE_MAIL.name,
         reveals=Reveals.REGISTRATION,
         people=rights.person_in_path,
         body=JSON.of(MailChoice),
@@ -66,7 +53,7 @@ class MailRoutes:
         return await self._answer(who, self._mail.choose(who, choice.address, choice.language, names=choice.names))
 
     @route(
-        "POST /v1/people/{did}/mail/confirm",
+        operations.CONFIRM_MAIL.name,
         reveals=Reveals.REGISTRATION,
         people=rights.person_in_path,
         body=JSON.of(MailCode),
@@ -76,7 +63,7 @@ class MailRoutes:
         who, typed = person(did, "did"), await read_body(request, MailCode)
         return await self._answer(who, self._mail.confirm(who, typed.code))
 
-    @route("POST /v1/people/{did}/mail/off", reveals=Reveals.REGISTRATION, people=rights.person_in_path)
+    @route(operations.END_MAIL.name, reveals=Reveals.REGISTRATION, people=rights.person_in_path)
     async def end_mail(self, did: Addressee) -> MailAddresses:
         """Remove the addresses. The confirmed one is told."""
         who = person(did, "did")

@@ -464,7 +464,7 @@ class PatientNameRoutes:
             searches_done=done.are_notes_done,
         )
 
-    @route("GET /v1/patient-names/searches", reveals=Reveals.TRAIL, offices=[OFFICER])
+    @route(operations.SEARCHES.name, reveals=Reveals.TRAIL, offices=[OFFICER])
     async def searches(
         self,
         first: Annotated[date | None, Query(alias="from", description="a day of the hospital; 30 days ago")] = None,

@@ -1005,7 +1005,7 @@ class FilingReview:
         self._services = services
         self._filing = Filing(services.filing)
 
-    @route("GET /v1/misfiled-records", reveals=Reveals.RECORDS)
+    @route(operations.MISFILED_RECORDS.name, reveals=Reveals.RECORDS)
     async def list_records(self, after: After = "", unstated: Unstated = ()) -> MisfiledPage:
         """The next records of this member with a wrong filing, entered in error, or about another patient.
 
@@ -1031,7 +1031,7 @@ class FilingReview:
         patients = sorted({encode_did(each.patient) for each in entries if each})
         return MisfiledPage(checked=checked, records=found, unreadable=unreadable, patients=patients, next=following)
 
-    @route("POST /v1/records/{record}/refile", reveals=Reveals.RECORDS, status=202, other_statuses=[200])
+    @route(operations.REFILE.name, reveals=Reveals.RECORDS, status=202, other_statuses=[200])
     async def refile(
         self, record: RecordId, unstated: Unstated = (), not_about: NotAbout = (), by: By = ""
     ) -> Reply[FiledRecord]:
@@ -1112,7 +1112,7 @@ class Mixups:
         found = await self._review.find(person(patient, "patient"))
         return MixedUpRecords(records=[_show_mixup(each, is_corrected=False) for each in found])
 
-    @route("POST /v1/mixed-up-records", reveals=Reveals.RECORDS)
+    @route(operations.REPAIR_MIXUPS.name, reveals=Reveals.RECORDS)
     async def correct(self, patient: PatientDid, join: Join = (), split: Split = (), by: By = "") -> MixedUpRecords:
         """Correct those that are ``sure``, and those in ``join`` and ``split``. This waits for the commits."""
         did = person(patient, "patient")

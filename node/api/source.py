@@ -18,7 +18,7 @@ from caretrace.answers.source import (
 )
 from caretrace.keys.did import encode_did
 from caretrace.operations import source as operations
-from caretrace.operations.operation import ShortText
+from caretrace.operations.source import DeletedResources, FileToPull, ResourceName
 from caretrace.protocol.ids import IdKind
 from node.api.ledger import all_refused
 from node.api.patient_names import known_patient
@@ -39,37 +39,18 @@ from node.views.rendering import show_time_ms
 
 EXPORT_BYTES_MAX = 160 << 20
 UNCLEAR = "record.unclear"
-_Name = Annotated[str, msgspec.Meta(pattern=rf"\A{NAME.pattern}\Z")]
 Who = Annotated[str, Query(max_length=512, description="the hospital's number of the patient, or their DID")]
-
-
-class FileToPull(msgspec.Struct, forbid_unknown_fields=True):
-    """The patient whose file is compared with the EHR, and the answers to questions about its entries.
-
-    ``other_person`` is the number of a patient of the EHR who does not belong in the file.
-    """
-
-    patient: ShortText
-    answers: dict[_Name, ShortText] = {}
-    other_person: ShortText = ""
 
 
 class ExportedFile(msgspec.Struct, forbid_unknown_fields=True):
     """A patient's resources from an export of the EHR."""
 
-    name: _Name
+    name: ResourceName
     patient: bytes = b""
     resources: Annotated[list[bytes], msgspec.Meta(max_length=4096)] = []
     registers: bool = True
     inventory: Inventory | None = None
     survivor: bytes = b""
-
-
-class DeletedResources(msgspec.Struct, forbid_unknown_fields=True):
-    """The names of resources that the EHR has deleted."""
-
-    names: Annotated[list[_Name], msgspec.Meta(max_length=100)]
-    system: ShortText = ""
 
 
 class SourceRoutes:
@@ -108,7 +89,7 @@ class SourceRoutes:
         """How far a patient's file is copied."""
         return await self._file(await self._patient(patient))
 
-    @route("POST /v1/source/files", reveals=Reveals.IDENTITY, body=JSON.of(FileToPull), status=202)
+    @route(operations.PULL_FILE.name, reveals=Reveals.IDENTITY, body=JSON.of(FileToPull), status=202)
     async def pull_file(self, request: Request) -> SourceFile:
         """Have the file of a ``patient`` compared with the EHR now. ``answers`` has ``new`` or a record by entry.
 
@@ -173,7 +154,7 @@ class SourceRoutes:
             await self._source.exports.inventories.report(report)
         return await self.source()
 
-    @route("POST /v1/source/deletions", reveals=Reveals.NOTHING, body=JSON.of(DeletedResources))
+    @route(operations.WITHDRAW_DELETED.name, reveals=Reveals.NOTHING, body=JSON.of(DeletedResources))
     async def take_deletions(self, request: Request) -> Withdrawals:
         """Withdraw the records of the deleted resources in ``names``, also those that came from ``system``."""
         stated = await read_body(request, DeletedResources)

@@ -24,13 +24,13 @@ class RefusedRecords:
         shown = [self._show(record, owed) for owed in self._registrations.refused() for record in owed.records]
         return RefusedRegistrations(records=shown)
 
-    @route("POST /v1/vault/refused/retry", reveals=Reveals.RECORDS)
+    @route(operations.RETRY_REFUSED.name, reveals=Reveals.RECORDS)
     async def retry_refused_records(self) -> RefusedRegistrations:
         """Sign their registrations again. Those that the ledger refuses again come back into the list."""
         await self._registrations.retry_refused()
         return await self.refused_records()
 
-    @route("POST /v1/vault/refused/discard", reveals=Reveals.RECORDS)
+    @route(operations.DISCARD_REFUSED.name, reveals=Reveals.RECORDS)
     async def discard_refused_records(self) -> RefusedRegistrations:
         """Destroy them now, instead of after 30 days."""
         await self._registrations.discard_refused()

@@ -21,6 +21,7 @@ from nacl.secret import Aead
 
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
+from caretrace.operations.mail import Language
 from caretrace.protocol.access import AccessServed, ReadsServed
 from caretrace.protocol.block import OUTCOME, Event
 from caretrace.protocol.consent import ConsentRequested, ExclusionEnded
@@ -31,7 +32,6 @@ from node.contracts.entries import ACCESSES, PEOPLE, Practitioner, acts_for
 from node.contracts.signers import DELEGATES, may_act
 from node.mail.messages import (
     Kind,
-    Language,
     Line,
     MailError,
     MailServer,

@@ -20,12 +20,12 @@ from typing import Literal, NamedTuple, get_args
 
 from caretrace.keys.certificates import CertificateError, read_certificates
 from caretrace.keys.private_file import PrivateFileError, read_private
+from caretrace.operations.mail import Language
 from node.config import Home, MailSettings, parse_host_port
 
 # --- The texts --------------------------------------------------------------------------------------------------------
 # None says what was read, why, or at which hospital.
 
-Language = Literal["en", "de"]
 Kind = Literal[
     "code", "replaced", "removed", "recovery", "key", "message", "emergency", "exclusion", "delegate", "changed",
     "request", "read",

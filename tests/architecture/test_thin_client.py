@@ -56,7 +56,7 @@ def test_no_new_request_of_a_command_goes_without_a_declared_operation() -> None
     """Lower the number when you declare one in ``caretrace.operations``."""
     paths = sum(path.read_text("utf-8").count('"/v1/') for path in python_files("cli"))
 
-    assert paths <= 59
+    assert paths <= 49
 
 
 def test_no_client_reads_an_answer_with_a_struct_of_its_own() -> None:

@@ -14,7 +14,6 @@ from caretrace.answers.access_log import ForgottenIds
 from caretrace.answers.patient_names import (
     ForgottenName,
     NumberComparison,
-    PatientSearchNotes,
 )
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, as_answer
@@ -29,10 +28,12 @@ from caretrace.operations.patient_names import (
     NAME_PATIENT,
     NUMBER_HISTORY,
     OTHER_FILES,
+    SEARCHES,
     NameSearch,
     NameToForget,
     NumbersToMove,
     OneNumber,
+    SearchesQuestion,
     TypedName,
 )
 from caretrace.protocol.ids import IdKind
@@ -197,8 +198,8 @@ def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool
 @reading
 def searches(session: Session, number: str | None, first: datetime | None, last: datetime | None) -> Answer:
     """List who has searched for which patients, the newest first. Other hospitals' searches here are included."""
-    days = {"from": first and first.date().isoformat(), "to": last and last.date().isoformat()}
-    found = session.node.get("/v1/patient-names/searches", PatientSearchNotes, number=number, **days)
+    days = (each.date() if each else None for each in (first, last))
+    found, _ = ask(session, SEARCHES, SearchesQuestion(number, *days))
     rows = [
         [
             local_time(each.time, hospital_zone(session)),

@@ -5,7 +5,6 @@ import time
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote
 
 import click
 import msgspec
@@ -13,7 +12,7 @@ import msgspec
 from caretrace.answers.ledger import MemberSignature
 from caretrace.answers.people import Person
 from caretrace.client.errors import CareTraceError, Exit, hint_for, usage_error
-from caretrace.client.http import Json, as_answer, from_hex
+from caretrace.client.http import from_hex
 from caretrace.client.lookup import ask, current_members, find_acting, find_did, person_of
 from caretrace.client.people import opened_links, registration_call
 from caretrace.client.receipts import Receipt
@@ -21,7 +20,7 @@ from caretrace.client.sending import make_body, read_draft, send
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.did import encode_did, parse_did
-from caretrace.operations.people import REPRESENTED, OfPerson
+from caretrace.operations.people import PERSON, REPRESENTED, OfPerson, PersonQuestion
 from caretrace.operations.study import RESEARCH
 from caretrace.protocol.codes import DELEGATED, ROLES
 from caretrace.protocol.consent import ConsentGranted, Grant, Period, Provision
@@ -133,10 +132,9 @@ def show_patient(session: Session, who: str) -> Answer:
     return show_person(session, who)
 
 
-def show_person(session: Session, who: str, **query: str) -> Answer:
+def show_person(session: Session, who: str, *, is_choosing: bool = False) -> Answer:
     """Answer with the ledger's data about a person, by name or DID."""
-    fields = session.node.get(f"/v1/people/{quote(find_did(session, who))}", Json, **query)
-    person = as_answer(fields, Person)
+    person, fields = ask(session, PERSON, PersonQuestion(find_did(session, who), choosing=is_choosing))
     shown = Answer(fields, facts(fields.items()), shared_hospital_note(person.recovery or None))
     return shown.summarised(lambda: _person_summary(session, person))
 

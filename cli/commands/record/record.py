@@ -19,12 +19,9 @@ import msgspec
 from caretrace.answers.record import (
     Correction,
     Erasure,
-    FiledRecord,
     HolderAnswer,
-    MisfiledPage,
     MisfiledRecord,
     MixedUpRecord,
-    MixedUpRecords,
     Record,
     RightFiling,
     StoredFiling,
@@ -48,10 +45,16 @@ from caretrace.operations.record import (
     CORRECTIONS,
     ERASURE,
     ERASURES,
+    MISFILED_RECORDS,
     MIXED_UP_RECORDS,
     RECORD,
+    REFILE,
+    REPAIR_MIXUPS,
     CorrectionsQuestion,
+    MisfiledQuestion,
+    MixupRepair,
     OneRecord,
+    Refiling,
 )
 from caretrace.protocol.codec import encode
 from caretrace.protocol.codes import RETENTION_BASES
@@ -436,7 +439,7 @@ def amend(
     if path is None:
         if not topics or code or sensitivities or days:
             raise usage_error("name the corrected file", "FILE, or --not-about CODE alone")
-        deposited = session.node.send(f"/v1/records/{quote(record)}/refile", FiledRecord, not_about=topics, by=by)
+        deposited, _ = ask(session, REFILE, Refiling(record, not_about=topics, by=by))
     else:
         query = {
             "amends": record,
@@ -737,26 +740,25 @@ def review(
     """
     if (join or split) and not correct:
         raise usage_error(f"{'--join' if join else '--split'} requires --correct")
-    named, patients = {"join": join, "split": split}, set[str]()
-    confirmed = {name: [find_id(session, IdKind.RECORD, each) for each in records] for name, records in named.items()}
-    query = {"unstated": tuple(map(category, unstated))}
+    join, split = (tuple(find_id(session, IdKind.RECORD, each) for each in records) for records in (join, split))
+    unstated, patients = tuple(map(category, unstated)), set[str]()
     if correct:
         session.require_same_network()
     found, unreadable, checked = list[_MisfiledRecord](), list[UnreadableRecord](), 0
     following: str | None = ""
     with Progress("checked", "records") as progress:
         while following is not None:
-            page = session.node.get("/v1/misfiled-records", MisfiledPage, after=following or None, **query)
+            page, _ = ask(session, MISFILED_RECORDS, MisfiledQuestion(following, unstated))
             records = msgspec.convert(page.records, list[_MisfiledRecord], from_attributes=True)
             if correct:
-                _refile(session, [each for each in records if each.wrong], query | {"by": by})
+                _refile(session, [each for each in records if each.wrong], unstated, by)
             found += records
             unreadable += page.unreadable
             checked += page.checked
             patients.update(page.patients)
             progress.tell(checked)
             following = page.next
-    mixups = [each for patient in sorted(patients) for each in _mixups(session, patient, correct, confirmed, by)]
+    mixups = [each for did in sorted(patients) for each in _mixups(session, MixupRepair(did, join, split, by), correct)]
     fields = msgspec.to_builtins(
         {"checked": checked, "records": found, "unreadable": unreadable, "corrected": correct, "mixed_up": mixups}
     )
@@ -772,20 +774,18 @@ def review(
     )
 
 
-def _mixups(
-    session: Session, patient: str, correct: bool, confirmed: dict[str, list[str]], by: str
-) -> list[MixedUpRecord]:
+def _mixups(session: Session, repair: MixupRepair, correct: bool) -> list[MixedUpRecord]:
     if correct:
-        return session.node.send("/v1/mixed-up-records", MixedUpRecords, patient=patient, by=by, **confirmed).records
-    return ask(session, MIXED_UP_RECORDS, OfPatient(patient))[0].records
+        return ask(session, REPAIR_MIXUPS, repair)[0].records
+    return ask(session, MIXED_UP_RECORDS, OfPatient(repair.patient))[0].records
 
 
-def _refile(session: Session, records: Sequence[_MisfiledRecord], query: dict[str, Any]) -> None:
+def _refile(session: Session, records: Sequence[_MisfiledRecord], unstated: tuple[str, ...], by: str) -> None:
     """Correct records, wait for the commits, and note each result."""
     transactions = []
     for each in records:
         try:
-            made = session.node.send(f"/v1/records/{quote(each.record)}/refile", FiledRecord, **query)
+            made, _ = ask(session, REFILE, Refiling(each.record, unstated, by=by))
         except CareTraceError as error:
             _note_failure(each, error)
             continue

@@ -11,16 +11,15 @@ import click
 import msgspec
 
 from caretrace.answers.ledger import RecordDamage, StoppedJob, VaultReport
-from caretrace.answers.record import RefusedRegistrations
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.fetching import fetch_copy
-from caretrace.client.http import Json, as_answer, report_of
+from caretrace.client.http import as_answer, report_of
 from caretrace.client.lookup import ask
 from caretrace.client.session import Session
 from caretrace.keys.keyfile import KeyFile, WrongPassphraseError, load_key_file, seal_anew
 from caretrace.keys.private_file import write_private
 from caretrace.operations.operation import NoQuestion
-from caretrace.operations.record import REFUSED_REGISTRATIONS
+from caretrace.operations.record import DISCARD_REFUSED, REFUSED_REGISTRATIONS, RETRY_REFUSED
 from cli.command import Answer, Noun
 from cli.home import as_owner, home_option, running_pid
 from cli.layout import facts, short, table
@@ -108,13 +107,9 @@ def refused(session: Session, retry: bool, discard: bool) -> Answer:
     """
     if retry and discard:
         raise usage_error("choose --retry or --discard")
-    if retry or discard:
-        fields = session.node.send(f"/v1/vault/refused/{'retry' if retry else 'discard'}", Json)
-    else:
-        _, fields = ask(session, REFUSED_REGISTRATIONS, NoQuestion())
-    rows = [
-        [each.record, each.patient, each.accepted, each.why] for each in as_answer(fields, RefusedRegistrations).records
-    ]
+    operation = RETRY_REFUSED if retry else DISCARD_REFUSED if discard else REFUSED_REGISTRATIONS
+    found, fields = ask(session, operation, NoQuestion())
+    rows = [[each.record, each.patient, each.accepted, each.why] for each in found.records]
     empty = "they are submitted again; those that are refused again return here" if retry else "no refused records"
     return Answer(fields, table(["RECORD", "PATIENT", "ACCEPTED", "WHY"], rows, empty)).listing(
         rows, f"The ledger has refused {counted(len(rows), 'record')} that this node had accepted.", Mark.WARNING

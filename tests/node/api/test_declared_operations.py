@@ -28,8 +28,8 @@ def test_the_route_takes_its_question_and_gives_its_answer(paths: dict[str, Any]
     parameters = {each["name"]: each.get("required") for each in route.get("parameters", ())}
     fields = {each.encode_name: each.required for each in msgspec.structs.fields(operation.question)}
 
-    assert f"/{operation.answer.__name__}'" in str(route["responses"]["200"])
-    if method == "POST":
+    assert f"/{operation.answer.__name__}'" in str(route["responses"].get("200") or route["responses"]["202"])
+    if method == "POST" and not operation.in_url:
         assert f"/{operation.question.__name__}'" in str(route["requestBody"])
         return
     assert fields.keys() <= parameters.keys()
