@@ -396,7 +396,12 @@ def test_linked_dids_are_complete_only_if_each_is_proved(proving: Operated, monk
     prove, real = ("audit", "patient", "lea", "--prove", "--node", "north"), Node._read
 
     both, untold = proving.ask(*prove), proving.ask(*prove[:-1], "south", exit_code=6)
-    monkeypatch.setattr(Node, "_read", lambda *a, **k: b'{"links": []}' if a[2] == "/v1/links" else real(*a, **k))
+
+    def without_links(node, method, path, *more, **options):
+        answer = real(node, method, path, *more, **options)
+        return json.dumps(json.loads(answer) | {"links": []}).encode() if path == "/v1/links" else answer
+
+    monkeypatch.setattr(Node, "_read", without_links)
     hidden = proving.ask(*prove, exit_code=6)
 
     assert (both["complete"], len(both["patients"]), len(both["entries"])) == (True, 2, 3)
