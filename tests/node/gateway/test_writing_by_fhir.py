@@ -270,7 +270,7 @@ async def test_a_patient_is_known_by_any_of_their_identifiers(north: Hospital) -
 @pytest.mark.parametrize(
     ("module", "step"),
     [
-        (record_module, "classify"),
+        (record_module, "_drafted"),
         (record_module, "_with_parts"),
         (record_module, "_referred_first"),
         (record_module, "with_references"),
@@ -282,11 +282,11 @@ async def test_others_are_answered_while_a_large_transaction_is_read(
     patient, is_reading, is_answered = await north.create_patient("N-1"), Event(), Event()
     real, loop = getattr(module, step), get_ident()
 
-    def go_slowly(*about: Any) -> Any:
+    def go_slowly(*about: Any, **options: Any) -> Any:
         if step != "with_references" or get_ident() != loop:  # Single references are replaced at once.
             is_reading.set()
             assert is_answered.wait(PATIENCE_S), "nobody was answered meanwhile"
-        return real(*about)
+        return real(*about, **options)
 
     monkeypatch.setattr(module, step, go_slowly)
     async with trio.open_nursery() as nursery:

@@ -388,6 +388,7 @@ def test_who_was_away_during_a_recall_puts_packs_aside_when_it_is_back_and_only_
         south = partners.houses["south"]
         await until(lambda: len(as_json(south.cases.waiting())) == 1)
         await has_answered(partners, recalled_ms)  # A node that stops before it has noted its answer gives it again.
+        await until(lambda: not south.recalls.pending_count())
         case = parse_typed_id("q", as_json(south.cases.waiting())[0]["quarantine"])
         await partners.settled(south.counter.resolve(case, "cleared"))
 
