@@ -49,6 +49,8 @@ def test_a_missing_disk_is_named_and_neither_written_to_nor_signed_for(network: 
     running = network.begin("start", "--home", str(home))
     until(lambda: answers(network, "north"))
 
+    # A node that starts asks each member for what lies on that disk.
+    network.restart("east")
     # The ledger goes on, and needs north's vote: west is away.
     network.kill("west")
     until(lambda: network.status("north")["quorum"]["have"] == 3)
