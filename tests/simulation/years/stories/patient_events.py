@@ -3,6 +3,7 @@
 from collections.abc import Collection
 from dataclasses import replace
 
+from node.contracts.protocol import version_in_force
 from tests.simulation.years.stories.model import Asker, Exclusion, Key, Person
 from tests.simulation.years.stories.scene import Scene, event
 from tests.simulation.years.stories.ways_out import file_at
@@ -160,7 +161,7 @@ async def erase(s: Scene) -> None:
     s.record.is_erased, s.record.is_lost = True, False
 
 
-@event(when=lambda s: s.key)
+@event(when=lambda s: is_adult_with_key(s) or (s.key and version_in_force(s.town.network.state) >= 5))
 async def close_file(s: Scene) -> None:
     """{s.person} closes the whole file, and has it erased"""
     closed = await s.choose(f"patient close --patient {s.key.did} --yes")

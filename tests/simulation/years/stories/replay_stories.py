@@ -42,6 +42,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--no-shrink", action="store_true", help="tell a failed story up to its breach")
     parser.add_argument("--real", action="store_true", help="take no shortcuts; two runs may then differ")
     parser.add_argument("--trace", action="store_true", help="print all commands, answers and logs")
+    parser.add_argument("--traces", type=Path, metavar="FOLDER", help="write those of each failed story to a file")
     return parser.parse_args()
 
 
@@ -61,6 +62,9 @@ def _tell(options: argparse.Namespace, deadline_s: float, seed: int) -> Summary 
             told = shrink(report, next(iter(report.breaches)), replay)
     if options.trace:
         _say("\n".join(told.trace))
+    if report.breaches and options.traces:
+        options.traces.mkdir(parents=True, exist_ok=True)
+        (options.traces / f"{seed}.txt").write_text("\n".join([*told.trace, str(told), ""]))
     if report.breaches or options.count == 1:
         _say(f"story {seed}:\n{told}\n")
     return Summary.of(report)
