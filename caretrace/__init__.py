@@ -12,6 +12,7 @@ __all__ = [
     "Client",
     "EmergencyAccess",
     "Feedback",
+    "GoodsAct",
     "NewConsent",
     "NewRecord",
     "NotCommittedError",
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
         VerificationError,
     )
     from caretrace.client.feedback import Feedback
+    from caretrace.client.goods import GoodsAct
     from caretrace.client.many_reads import Readings
     from caretrace.client.people import Registration
     from caretrace.client.reading import Reading

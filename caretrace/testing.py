@@ -21,6 +21,7 @@ from caretrace.client.locator import Locator
 from caretrace.client.session import Session
 from caretrace.client.sessions import Sessions
 from caretrace.client.wallet import Wallet
+from caretrace.operations.node import STATUS
 
 __all__ = ["Network", "running_network"]
 
@@ -91,7 +92,7 @@ class _CaughtUpSessions(Sessions):
 
     def _height(self, home: Path) -> int | None:
         try:
-            return Locator(home_option=home).connect(self.timeout_s).get("/v1/status", Status).height
+            return Locator(home_option=home).connect(self.timeout_s).get(STATUS.path(), Status).height
         except UnreachableError:
             return None  # The test has stopped it.
 

@@ -13,6 +13,8 @@ from textwrap import wrap
 import click
 from msgspec import UNSET
 
+from caretrace.protocol.codes import PURPOSES
+
 VERBOSE = "caretrace.verbose"
 """The key of ``--verbose`` in click's context."""
 _FOR_A_FILE = ContextVar("for_a_file", default=False)
@@ -105,6 +107,16 @@ def in_local_time(moment: datetime) -> datetime:
     return moment
 
 
+def purpose_words(code: str) -> str:
+    """Return the name of a purpose of use if ``is_brief``, and else its code."""
+    return PURPOSES.get(code, code) if is_brief() else code
+
+
+def number_words(number: str) -> str:
+    """Return a patient's number. If ``is_brief``, the id of a Patient resource is written as people type it."""
+    return f"Patient/{number[1:]}" if is_brief() and number.startswith("|") else number
+
+
 def briefly(text: str, form: str = "%Y-%m-%d %H:%M:%S %Z", name: str = "") -> str:
     """Shorten the ids in a text, and write its times as local ones. The ``expiry`` on a pack is a day, and stays."""
 
@@ -116,6 +128,8 @@ def briefly(text: str, form: str = "%Y-%m-%d %H:%M:%S %Z", name: str = "") -> st
 
     if name.lower() == "expiry":
         return text.partition("T23:59:59")[0]
+    if name.lower() in ("purpose", "purposes", "for"):
+        text = ", ".join(map(purpose_words, text.split(", ")))
     return text if isinstance(text, Verdict) else _TIME.sub(local, _WHOLE_ID.sub(lambda found: short(found[0]), text))
 
 

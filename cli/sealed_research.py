@@ -7,7 +7,6 @@ import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
-from urllib.parse import quote
 
 import click
 import msgspec
@@ -22,7 +21,7 @@ from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.operations.consent import CHECK_READ, Check
 from caretrace.operations.people import OfPerson
-from caretrace.operations.study import RESEARCH, SECRETS, TICKET, OneParticipant, OneReader
+from caretrace.operations.study import RESEARCH, SEALED_CHOICES, SECRETS, TICKET, OneParticipant, OneReader
 from caretrace.protocol.codec import Bytes32, DecodeError
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import SEALED_SINCE, ResearchRule, SealedChoice, Ticket
@@ -88,9 +87,7 @@ def _fetch_file(session: Session, patient: bytes, study: str | None = None) -> "
     from node.research.sealed_research import RESEARCH_FILE
 
     with opening():
-        file = RESEARCH_FILE.decode(
-            session.node.get_bytes(f"/v1/research/{quote(encode_did(patient))}/file", study=study)
-        )
+        file = RESEARCH_FILE.decode(session.node.get_bytes(SEALED_CHOICES.path(did=encode_did(patient)), study=study))
         if file.patient != patient or (file.rule and not 0 < len(file.rule.choices) == len(file.rule.times_ms)):
             raise DecodeError("bytes.malformed", "it is not this patient's file")
     return file

@@ -21,7 +21,7 @@ from caretrace.client.trail_lines import NEWER
 from caretrace.client.wallet import Wallet
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from cli.command import Answer, wants_json
-from cli.layout import printable, short, table
+from cli.layout import printable, purpose_words, short, table
 from cli.local_time import hospital_zone, time_cell, with_local_times, zone_title
 from cli.lookup import actor_of, whom_to_ask
 from cli.options import with_options
@@ -83,7 +83,7 @@ _COLUMNS: dict[str, Callable[[Session, ShownLine], object]] = {
     "PATIENT": lambda session, line: line.patient and session.wallet.shown(line.patient),
     "RECORD": lambda _, line: short(line.record),
     "CATEGORY": lambda _, line: line.category,
-    "PURPOSE": lambda _, line: line.purpose,
+    "PURPOSE": lambda _, line: purpose_words(line.purpose or ""),
     "ABOUT": lambda _, line: short(line.case or line.record),
     "CONSENT": lambda _, line: short(line.consent),
     "OUTCOME": lambda session, line: (

@@ -5,7 +5,6 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
-from urllib.parse import quote
 
 from caretrace.answers.emergency import Emergency, EmergencyPage, LinkedFiles
 from caretrace.client.errors import CareTraceError, usage_error
@@ -18,6 +17,7 @@ from caretrace.client.times import moment_of, rfc3339
 from caretrace.client.wallet import Key
 from caretrace.client.writing import Call
 from caretrace.keys.did import encode_did
+from caretrace.operations.emergency import EMERGENCIES, LINKED_FILES
 from caretrace.protocol.codes import EMERGENCY_CATEGORIES
 from caretrace.protocol.emergency import (
     NUMBER_DIGITS,
@@ -40,7 +40,7 @@ def open_already(session: Session, practitioner: bytes, patient: bytes, named: t
     query = {"practitioner": encode_did(practitioner), "open": "true"}
     # The ledger's time does not advance while nobody writes to it.
     wanted, now = set(named or EMERGENCY_CATEGORIES), rfc3339(int(time.time() * 1000))
-    for case in session.node.get("/v1/cases", EmergencyPage, **query).cases:
+    for case in session.node.get(EMERGENCIES.path(), EmergencyPage, **query).cases:
         is_live = now < min(case.until, case.review_by)
         if is_live and case.patient == encode_did(patient) and wanted <= set(case.categories):
             return case
@@ -157,4 +157,4 @@ def naming_a_second(session: Session, practitioner: bytes) -> Iterator[None]:
 
 def linked_files(session: Session, case: str) -> LinkedFiles:
     """Return the patient's other files that a hospital knows, because an allergy may be noted there."""
-    return session.node.get(f"/v1/cases/{quote(case)}/linked", LinkedFiles)
+    return session.node.get(LINKED_FILES.path(case=case), LinkedFiles)

@@ -7,6 +7,7 @@ from typing import Protocol, TypeVar
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.fetching import PASSING_ERRORS
 from caretrace.client.http import Node, decode_answer, lines_of
+from caretrace.operations.ledger import EVENT_STREAM
 
 _PAUSE_S = 0.5
 
@@ -57,7 +58,7 @@ def _messages(node: Node, after: int | None, form: type[B]) -> Iterator[B | None
     """Yield the block of each server-sent event that has one, and None for other signs of life."""
     headers = {} if after is None else {"Last-Event-ID": str(after)}
     fields: dict[bytes, bytes] = {}
-    for line in lines_of(node.stream("GET", "/v1/events", headers)):
+    for line in lines_of(node.stream("GET", EVENT_STREAM.path(), headers)):
         name, _, value = line.partition(b": ")
         if name in (b"event", b"data"):
             fields[name] = value

@@ -13,12 +13,13 @@ from math import inf
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO, TypeVar
-from urllib.parse import quote
 
 from caretrace.answers.record import CopyProgress
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.feedback import MIB, Meter
 from caretrace.client.http import Json, Node, as_answer
+from caretrace.operations.access import CIPHERTEXT
+from caretrace.operations.record import COPY_RECORD
 
 T = TypeVar("T")
 _PAUSE_S = 0.5
@@ -75,7 +76,7 @@ def fetch_ciphertext(node: Node, access: str, file: IO[bytes], patience_s: float
     Raises:
         CareTraceError: the node refused, or no data arrived for ``patience_s``. The message says how much is here.
     """
-    path = f"/v1/accesses/{quote(access)}/content"
+    path = CIPHERTEXT.path(access=access)
     _until_whole(
         node, lambda progress: _append(node, path, file, progress), lambda: file.seek(0, os.SEEK_END), patience_s
     )
@@ -89,12 +90,12 @@ def fetch_copy(node: Node, record: str, patience_s: float, *, anew: bool = False
     Raises:
         CareTraceError: as for ``fetch``.
     """
-    path, said = f"/v1/records/{quote(record)}/copy{'?anew=true' * anew}", Json()
+    path, said = COPY_RECORD.path(record=record), Json()
     fetched = 0
 
     def go_on(progress: Meter) -> bool:
         nonlocal fetched
-        said.update(node.post(path, {}, Json))
+        said.update(node.post(path, {}, Json, anew="true" if anew else None))
         copy = as_answer(said, CopyProgress)
         fetched = copy.fetched
         progress.tell(fetched // MIB, copy.bytes // MIB)

@@ -19,8 +19,9 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.keyfile import KeyFileMissingError
-from caretrace.operations.ledger import STATE, OneKey
+from caretrace.operations.ledger import RESOLVE, STATE, OneKey
 from caretrace.operations.members import MEMBER, OneMember
+from caretrace.operations.node import STATUS
 from caretrace.operations.operation import A, Operation, Q
 from caretrace.operations.people import PERSON, PersonQuestion
 from caretrace.protocol.block import CERTIFICATE, HEADER, RESULT
@@ -111,7 +112,7 @@ def _not_an_id(text: str, noun: str, listed_by: str) -> CareTraceError:
 
 
 def _search(session: Session, text: str, noun: str, code: str, hint: str | None = None) -> str:
-    matches = session.node.get(f"/v1/resolve/{quote(text, safe='')}", Matches).matches
+    matches = session.node.get(RESOLVE.path(text=text), Matches).matches
     found = [match for match in matches if match.startswith(text)]
     if not found:
         raise CareTraceError(code, f"there is no {noun} whose id begins with {text}", hint=hint)
@@ -166,7 +167,7 @@ def _path_and_query(template: str, question: msgspec.Struct) -> tuple[str, Json]
 
 def status_of(session: Session) -> Status:
     """Return the node's status as it is now."""
-    return session.node.get("/v1/status", Status)
+    return session.node.get(STATUS.path(), Status)
 
 
 def person_of(session: Session, did: str, *, only_keys: bool = False) -> Person:

@@ -42,6 +42,8 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.client.writing import await_commit, commit
 from caretrace.keys.did import encode_did
+from caretrace.operations.access import READ_MANY
+from caretrace.operations.consent import CHECK_READ
 from caretrace.operations.record import RECORD, OneRecord
 from caretrace.protocol.access import READS_MAX, AccessPermitted, AccessServed, ReceiveReads, RequestReads
 from caretrace.protocol.codes import EMERGENCY_PURPOSE
@@ -116,7 +118,7 @@ class ManyReads:
         records, reader = [each.record for each in batch], encode_did(self._key.did)
         question = {"requester": reader, "records": records, "purpose": self._purpose, "case": self._case or ""}
         try:
-            checked = self._session.node.post("/v1/consents/check", question, ReadsCheck)
+            checked = self._session.node.post(CHECK_READ.path(), question, ReadsCheck)
         except CareTraceError as error:
             # A node of an older release does not know this question. The ledger then decides about all records.
             return {} if error.code == "request.invalid" else dict.fromkeys(records, _failed(error))
@@ -190,7 +192,7 @@ class ManyReads:
         try:
             # Sending the same envelope again returns the same permit.
             answer = asked_again(
-                lambda: session.node.post_msgpack("/v1/accesses", envelope, ServedReads, contents="true"),
+                lambda: session.node.post_msgpack(READ_MANY.path(), envelope, ServedReads, contents="true"),
                 session.timeout_s,
             )
         except CareTraceError as error:

@@ -15,6 +15,7 @@ from caretrace.client.lookup import current_members, find_id, find_signer
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
+from caretrace.operations.consent import LABEL_KEEPER, LABEL_TAG, SEAL_LABEL_RULE
 from caretrace.protocol.codes import (
     CATEGORIES,
     PLACEHOLDERS,
@@ -237,9 +238,6 @@ def _labels_meant(codes: Sequence[str], effect: Effect) -> tuple[bytes, ...]:
 # The tags come from the patient's hospital. The node in between does not learn the topic.
 
 
-_PATH = "/v1/label-rules"
-
-
 def with_tags(
     session: Session, patient: str, draft: Provision, signer: Callable[[], Key], *, is_exclusion: bool
 ) -> Provision:
@@ -273,7 +271,7 @@ def _ask_keeper(
     # Imported late: it loads `cryptography`, which only sealing needs.
     from caretrace.keys import encryption
 
-    keeper, chain_id = session.node.get(_PATH, LabelKeeper, patient=patient), session.genesis.chain_id
+    keeper, chain_id = session.node.get(LABEL_KEEPER.path(), LabelKeeper, patient=patient), session.genesis.chain_id
     question = encryption.RuleQuestion(parse_did(patient), draft, is_exclusion, token_bytes(32))
     if keeper.member != session.status.member:
         key = signer()
@@ -281,7 +279,7 @@ def _ask_keeper(
         question = replace(question, signed=(key.signing_key, signature))
     try:
         sealed = encryption.seal_question(from_hex(keeper.encryption_key), question, chain_id)
-        said = session.node.post_msgpack(_PATH, sealed, SealedLabelRule, patient=patient)
+        said = session.node.post_msgpack(SEAL_LABEL_RULE.path(), sealed, SealedLabelRule, patient=patient)
         answer = encryption.open_answer(question, from_hex(said.answer))
     except encryption.SealError:
         detail = f"the node's answer about the labels is not from {keeper.member}; nothing was signed"
@@ -313,7 +311,7 @@ def _ask_others(
 def _ask_node(session: Session, patient: str, draft: Provision) -> tuple[Provision, tuple[str, ...]]:
     """Ask for each tag in the clear, as releases up to 0.4.0 require."""
     found = {
-        tag: session.node.get("/v1/labels", LabelTag, patient=patient, sensitivity=PLACEHOLDERS[tag])
+        tag: session.node.get(LABEL_TAG.path(), LabelTag, patient=patient, sensitivity=PLACEHOLDERS[tag])
         for tag in _labels_in(draft)
     }
 

@@ -3,11 +3,11 @@
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TypeVar
-from urllib.parse import quote
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.session import Session
 from caretrace.client.times import moment_of
+from caretrace.operations.ledger import RECEIPT_FILE
 from caretrace.protocol.block import single_events
 from caretrace.protocol.receipt import Proven
 
@@ -82,7 +82,7 @@ def fetch_receipt(session: Session, transaction: str, wait_s: float = 0) -> Rece
     Raises:
         CareTraceError, ReceiptError: the node gave no valid receipt of this transaction.
     """
-    data = session.node.get_bytes(f"/v1/transactions/{quote(transaction, safe='')}/receipt", wait_s)
+    data = session.node.get_bytes(RECEIPT_FILE.path(tx_id=transaction), wait_s)
     receipt = Receipt(session.verify(data), data)
     if receipt.transaction != transaction:
         detail = "the node gave the receipt of another transaction"

@@ -11,6 +11,7 @@ from caretrace.answers.record import Record, RecordPage
 from caretrace.client.http import Json, as_page
 from caretrace.client.lookup import fetch_all
 from caretrace.client.session import Session
+from caretrace.operations.record import LIST_RECORDS
 
 POLL_S = 0.25
 _ARRIVING = ("copying", "outdated")
@@ -65,7 +66,7 @@ def will_pass(gaps: Iterable[RecordGap]) -> bool:
 
 def list_records(session: Session, patient: str, **query: object) -> Listing:
     """Return all records of a DID. ``query`` has more arguments of the route."""
-    fields = fetch_all(session, "/v1/records", "records", "before", patient=patient, **query)
+    fields = fetch_all(session, LIST_RECORDS.path(), "records", "before", patient=patient, **query)
     page, records = as_page(fields, RecordPage, "records")
     return Listing(records, page.incomplete or [], page.ehr_copies or [], bool(page.withheld))
 
@@ -92,4 +93,4 @@ def wait_for_ehrs(session: Session, patient: str, **query: object) -> list[Recor
 
 
 def _gaps(session: Session, **query: object) -> list[RecordGap]:
-    return session.node.get("/v1/records", RecordPage, **query).incomplete or []
+    return session.node.get(LIST_RECORDS.path(), RecordPage, **query).incomplete or []

@@ -9,6 +9,7 @@ from caretrace.answers.record import FiledRecord
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.receipts import Receipt
 from caretrace.client.session import Session
+from caretrace.operations.record import FILE_RECORDS
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RecordAmended, RecordRegistered
 
@@ -23,7 +24,7 @@ def upload(session: Session, file: IO[bytes], query: Mapping[str, object]) -> Fi
     """
     size_bytes = file.seek(0, os.SEEK_END)
     file.seek(0)
-    return session.node.upload("/v1/records", file, size_bytes, FiledRecord, **query)
+    return session.node.upload(FILE_RECORDS.path(), file, size_bytes, FiledRecord, **query)
 
 
 def deposit(

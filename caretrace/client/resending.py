@@ -22,6 +22,7 @@ from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key, Wallet
 from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import KeyFileError
+from caretrace.operations.consent import CONSENT
 from caretrace.protocol.codec import Value
 from caretrace.protocol.consent import ChangeCareTeam, EndExclusion, Exclude, Grant, Provision, Revoke
 from caretrace.protocol.epochs import EpochError
@@ -200,7 +201,7 @@ class Resending:
         """Return the status of the consent or exclusion that a call makes; empty if there is none."""
         try:
             made = _made_by(kept)
-            return self._session.node.get(f"/v1/consents/{made}", Consent).status if made else ""
+            return self._session.node.get(CONSENT.path(consent=made), Consent).status if made else ""
         except CareTraceError as error:
             if error.code != "consent.not_found":
                 raise

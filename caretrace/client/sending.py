@@ -23,6 +23,7 @@ from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did
 from caretrace.keys.private_file import write_private
+from caretrace.operations.ledger import SPONSOR, SUBMIT
 from caretrace.protocol.codec import DecodeError, Value
 from caretrace.protocol.declaring import DECLARED
 from caretrace.protocol.emergency import SealedWords
@@ -100,7 +101,7 @@ def make_body(
 
 
 def _sponsor(session: Session, body: bytes, signatures: Sequence[bytes]) -> bytes:
-    answer = session.node.post_msgpack("/v1/sponsor", [body, list(signatures)], MemberSignature)
+    answer = session.node.post_msgpack(SPONSOR.path(), [body, list(signatures)], MemberSignature)
     return from_hex(answer.signature)
 
 
@@ -114,7 +115,7 @@ def send(session: Session, body: bytes, signatures: Sequence[bytes]) -> None:
     with naming(transaction):
         session.require_node()
         envelopes = [encode_envelope(body, signatures)]
-        accepted = session.node.post_msgpack("/v1/transactions", envelopes, Submission).transactions
+        accepted = session.node.post_msgpack(SUBMIT.path(), envelopes, Submission).transactions
     if accepted != [transaction]:
         raise CareTraceError("node.bad_answer", "the node accepted another transaction than the one that was sent")
 

@@ -7,7 +7,6 @@ from copy import copy
 from functools import cached_property
 from pathlib import Path
 from typing import TypeVar
-from urllib.parse import quote
 
 import msgspec
 
@@ -22,6 +21,10 @@ from caretrace.client.outbox import KeptCall
 from caretrace.client.wallet import Key, PassphraseSource, Wallet, next_file, require_person
 from caretrace.keys.did import encode_did
 from caretrace.keys.keyfile import KeyFileError, load_key_file
+from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE
+from caretrace.operations.members import MEMBER, MEMBERS
+from caretrace.operations.node import STATUS
+from caretrace.operations.people import PERSON
 from caretrace.protocol.epochs import Epochs, load_epochs
 from caretrace.protocol.genesis import Genesis, load_file
 from caretrace.protocol.receipt import Proven, ReceiptError, verify_receipt
@@ -158,7 +161,7 @@ class Session:
         return self._ask_or_recall(self._ask_status, NodeStatus, f"status of {self.node.name}")
 
     def _ask_status(self) -> NodeStatus:
-        found = self.node.get("/v1/status", Status)
+        found = self.node.get(STATUS.path(), Status)
         return NodeStatus(
             member=found.member,
             chain_id=from_hex(found.chain_id).hex(),
@@ -170,7 +173,7 @@ class Session:
         )
 
     def _ask_sponsor(self, did: str) -> _Sponsor:
-        return _Sponsor(self.node.get(f"/v1/people/{quote(did)}", Person, keys="true").member)
+        return _Sponsor(self.node.get(PERSON.path(did=did), Person, keys="true").member)
 
     def _ask_or_recall(self, ask: Callable[[], T], form: type[T], subject: str) -> T:
         try:
@@ -217,7 +220,7 @@ class Session:
         """
         pin = self.wallet.pin()
         if pin is None:
-            data = self.node.get_bytes("/v1/genesis")
+            data = self.node.get_bytes(GENESIS_FILE.path())
             home = self._address.url if self._address else str(self.locator.node_home(None)[1].absolute())
             pin = self.wallet.keep_pin(load_file(data).chain_id, data, home)
         genesis = load_file(pin.genesis.encode())
@@ -238,7 +241,7 @@ class Session:
         Raises:
             EpochError: the node's chain does not follow from it.
         """
-        self._epochs = load_epochs(self.node.get_bytes("/v1/epochs"), self.genesis)
+        self._epochs = load_epochs(self.node.get_bytes(EPOCHS_FILE.path()), self.genesis)
         return self._epochs
 
     def verify(self, receipt: bytes) -> Proven:
@@ -317,7 +320,7 @@ class Session:
     def present_name(self, member: str) -> str:
         """Return the member that does this member's work now: itself, or its last successor."""
         while member != self.status.member and self.status.protocol.version >= 3:
-            successor = self.node.get(f"/v1/members/{quote(member, safe='')}", Member).successor
+            successor = self.node.get(MEMBER.path(name=member), Member).successor
             if successor is None:
                 break
             member = successor
@@ -344,4 +347,4 @@ class Session:
         Raises:
             CareTraceError: the node is not reachable, or its answer is invalid.
         """
-        return list(self.node.entries("/v1/members", "members", "after"))
+        return list(self.node.entries(MEMBERS.path(), "members", "after"))

@@ -4,7 +4,7 @@ from msgspec import Struct, field
 
 from caretrace.answers import access as answers
 from caretrace.answers.fields import Time
-from caretrace.operations.operation import Operation, Pages
+from caretrace.operations.operation import Endpoint, Operation, Pages
 
 
 class OnePermit(Struct, frozen=True):
@@ -26,3 +26,8 @@ class AccessesQuestion(Struct, frozen=True, omit_defaults=True):
 
 ACCESSES = Operation("GET /v1/accesses", AccessesQuestion, answers.AccessPage, Pages("accesses", "after"))
 PERMIT = Operation("GET /v1/accesses/{access}", OnePermit, answers.AccessPermit)
+READ_MANY = Endpoint("POST /v1/accesses")
+RECORD_KEY = Endpoint("POST /v1/accesses/{access}/key")
+CIPHERTEXT = Endpoint("GET /v1/accesses/{access}/content")
+STUDY_VIEW = Endpoint("POST /v1/accesses/{access}/view")
+LOGIN_PROOF = Endpoint("GET /v1/login-proofs/{login}")

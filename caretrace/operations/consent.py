@@ -5,7 +5,7 @@ from typing import Annotated
 from msgspec import Meta, Struct, field
 
 from caretrace.answers import consent as answers
-from caretrace.operations.operation import OfPatient, Operation, Pages
+from caretrace.operations.operation import Endpoint, OfPatient, Operation, Pages
 
 CHECKED_MAX = 512
 
@@ -61,3 +61,8 @@ REQUESTS = Operation("GET /v1/requests", RequestsQuestion, answers.ConsentReques
 REQUEST = Operation("GET /v1/requests/{request}", OneRequest, answers.ConsentRequest)
 CHECK_READ = Operation("POST /v1/consents/check", Check, answers.ReadCheck)
 CHECK_READS = Operation(CHECK_READ.name, Check, answers.ReadsCheck)
+CONSENT_AS_FHIR = Endpoint("GET /v1/consents/{consent}/fhir")
+TRY_DRAFT = Endpoint("POST /v1/consents/try")
+LABEL_TAG = Endpoint("GET /v1/labels")
+LABEL_KEEPER = Endpoint("GET /v1/label-rules")
+SEAL_LABEL_RULE = Endpoint("POST /v1/label-rules")

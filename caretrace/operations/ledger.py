@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from caretrace.answers import ledger as answers
-from caretrace.operations.operation import Operation
+from caretrace.operations.operation import Endpoint, Operation
 
 
 class OneBlock(Struct, frozen=True):
@@ -25,6 +25,21 @@ class OneKey(Struct, frozen=True, omit_defaults=True):
     proof: bool = False
 
 
+class ShortId(Struct, frozen=True):
+    """The beginning of an id."""
+
+    text: str
+
+
 BLOCK = Operation("GET /v1/blocks/{height}", OneBlock, answers.Block)
 TRANSACTION = Operation("GET /v1/transactions/{tx_id}", OneTransaction, answers.Transaction)
 STATE = Operation("GET /v1/state/{key}", OneKey, answers.StateValue)
+RESOLVE = Operation("GET /v1/resolve/{text}", ShortId, answers.Matches)
+SUBMIT = Endpoint("POST /v1/transactions")
+SPONSOR = Endpoint("POST /v1/sponsor")
+RECEIPT_FILE = Endpoint("GET /v1/transactions/{tx_id}/receipt")
+GENESIS_FILE = Endpoint("GET /v1/genesis")
+EPOCHS_FILE = Endpoint("GET /v1/epochs")
+EVENT_STREAM = Endpoint("GET /v1/events")
+PRUNE_LEDGER = Endpoint("POST /v1/ledger/prune")
+VERIFY_LEDGER = Endpoint("POST /v1/ledger/verify")

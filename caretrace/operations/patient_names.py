@@ -7,7 +7,7 @@ from msgspec import Meta, Struct, field
 
 from caretrace.answers import patient_names as answers
 from caretrace.answers.closures import UndoneClaim
-from caretrace.operations.operation import NoQuestion, OfPatient, Operation, ShortText
+from caretrace.operations.operation import Endpoint, NoQuestion, OfPatient, Operation, ShortText
 from caretrace.protocol.people import IdentityEvidence
 
 NameText = Annotated[str, Meta(max_length=401)]
@@ -132,3 +132,5 @@ SEPARATE_FILES = Operation("POST /v1/patient-files/separations", Separation, ans
 NAME_PATIENT = Operation("POST /v1/patient-names", TypedName, answers.PatientMatch)
 FIND_PATIENTS = Operation("POST /v1/patient-names/find", NameSearch, answers.PatientMatches)
 SEARCHES = Operation("GET /v1/patient-names/searches", SearchesQuestion, answers.PatientSearchNotes)
+REGISTER_FILE = Endpoint("POST /v1/patient-files")
+COMPARE_NUMBERS = Endpoint("POST /v1/patient-numbers")

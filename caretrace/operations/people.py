@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from caretrace.answers import people as answers
-from caretrace.operations.operation import OfPatient, OneLine, Operation, Pages
+from caretrace.operations.operation import Endpoint, OfPatient, OneLine, Operation, Pages
 
 
 class OfPerson(Struct, frozen=True):
@@ -43,3 +43,4 @@ REPRESENTED = Operation(
 STAFF = Operation("GET /v1/staff", OfMember, answers.StaffNames)
 CHANGE_STAFF = Operation("POST /v1/staff", StaffChange, answers.StaffNames)
 LINKS = Operation("GET /v1/links", OfPatient, answers.PatientLinks)
+ATTEST = Endpoint("POST /v1/guardians/attest")

@@ -1,9 +1,11 @@
 """What a client asks a node about medicines and devices. A ``gtin`` has 14 digits."""
 
-from msgspec import Struct
+from typing import Annotated
+
+from msgspec import Meta, Struct
 
 from caretrace.answers import product as answers
-from caretrace.operations.operation import NoQuestion, Operation
+from caretrace.operations.operation import Endpoint, NoQuestion, Operation
 
 
 class OnePack(Struct, frozen=True):
@@ -52,6 +54,25 @@ class ImplantSource(Struct, forbid_unknown_fields=True, frozen=True):
     hospital: str
 
 
+_Name = Annotated[str, Meta(min_length=1, max_length=answers.NAME_CHARS_MAX)]
+
+
+class ProductRow(Struct, forbid_unknown_fields=True, frozen=True):
+    """A product's name and strength."""
+
+    gtin: str
+    name: _Name
+    strength: _Name | None = None
+
+
+class ProductTable(Struct, forbid_unknown_fields=True, frozen=True):
+    """Names of products. With ``replace``, all others are removed. With ``dry_run``, the changes are only counted."""
+
+    products: list[ProductRow]
+    replace: bool = False
+    dry_run: bool = False
+
+
 TRACE = Operation("GET /v1/products/trace", OnePack, answers.PackHistory)
 STOCK = Operation("GET /v1/products/stock", NoQuestion, answers.StockList)
 SHIPMENTS = Operation("GET /v1/products/shipments", NoQuestion, answers.Shipments)
@@ -63,3 +84,8 @@ IMPLANTS = Operation("GET /v1/products/implants", ImplantsQuestion, answers.Impl
 BARCODE = Operation("GET /v1/products/barcode", ScannedText, answers.Barcode)
 CATALOG = Operation("GET /v1/products/catalog", NoQuestion, answers.Catalog)
 FOLLOW_IMPLANTS = Operation("POST /v1/products/implants", ImplantSource, answers.ImplantList)
+NAME_PRODUCTS = Operation("POST /v1/products/catalog", ProductTable, answers.CatalogChanges)
+LOT_VERDICT = Endpoint("GET /v1/products/lot-verdict")
+CAPTURE = Endpoint("POST /epcis/capture")
+CAPTURE_JOB = Endpoint("GET /epcis/capture/{job}")
+EPCIS_EVENTS = Endpoint("GET /epcis/events")

@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from caretrace.answers import record as answers
-from caretrace.operations.operation import NoQuestion, OfPatient, Operation, Pages
+from caretrace.operations.operation import Endpoint, NoQuestion, OfPatient, Operation, Pages
 
 
 class OneRecord(Struct, frozen=True):
@@ -56,3 +56,10 @@ DISCARD_REFUSED = Operation("POST /v1/vault/refused/discard", NoQuestion, answer
 MISFILED_RECORDS = Operation("GET /v1/misfiled-records", MisfiledQuestion, answers.MisfiledPage)
 REFILE = Operation("POST /v1/records/{record}/refile", Refiling, answers.FiledRecord, in_url=True)
 REPAIR_MIXUPS = Operation("POST /v1/mixed-up-records", MixupRepair, answers.MixedUpRecords, in_url=True)
+LIST_RECORDS = Endpoint("GET /v1/records")
+FILE_RECORDS = Endpoint("POST /v1/records")
+PAIR_RECORDS = Endpoint("POST /v1/record-pairings")
+COPY_RECORD = Endpoint("POST /v1/records/{record}/copy")
+RELEASE_RECORD = Endpoint("POST /v1/records/{record}/release")
+FORGET_RECORD = Endpoint("POST /v1/records/{record}/forget")
+VERIFY_VAULT = Endpoint("POST /v1/vault/verify")

@@ -5,7 +5,7 @@ from typing import Annotated
 from msgspec import Meta, Struct
 
 from caretrace.answers import source as answers
-from caretrace.operations.operation import NoQuestion, OfPatient, Operation, ShortText
+from caretrace.operations.operation import Endpoint, NoQuestion, OfPatient, Operation, ShortText
 
 RESOURCE_NAME = r"[A-Z][A-Za-z]{1,63}/(?!\.+\Z)[A-Za-z0-9._-]{1,512}"
 ResourceName = Annotated[str, Meta(pattern=rf"\A{RESOURCE_NAME}\Z")]
@@ -40,3 +40,5 @@ PROBLEMS = Operation("GET /v1/source/problems", ProblemsQuestion, answers.Source
 COPIED_FILE = Operation("GET /v1/source/files", OfPatient, answers.SourceFile)
 PULL_FILE = Operation("POST /v1/source/files", FileToPull, answers.SourceFile)
 WITHDRAW_DELETED = Operation("POST /v1/source/deletions", DeletedResources, answers.Withdrawals)
+FILE_EXPORT = Endpoint("POST /v1/source/exports")
+REPORT_EXPORT = Endpoint("POST /v1/source/reports")

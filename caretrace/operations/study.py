@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from caretrace.answers import study as answers
-from caretrace.operations.operation import NoQuestion, OneLine, Operation, Pages
+from caretrace.operations.operation import Endpoint, NoQuestion, OneLine, Operation, Pages
 from caretrace.operations.people import OfPerson
 
 
@@ -45,3 +45,6 @@ COHORT = Operation("GET /v1/studies/{study}/cohort", OneStudy, answers.SealedCoh
 RESULTS = Operation("GET /v1/studies/{study}/results", OneStudy, answers.StudyResultPage, Pages("results"))
 DESCRIBE_STUDY = Operation("POST /v1/studies/{study}/description", StudyDescription, answers.Study)
 SECRETS = Operation("GET /v1/research/{did}/secrets/{reader}", OneReader, answers.ChoiceSecrets)
+SEALED_CHOICES = Endpoint("GET /v1/research/{did}/file")
+EXPORTING_HOSPITALS = Endpoint("GET /v1/studies/{study}/export")
+EXPORT_STEP = Endpoint("POST /v1/studies/{study}/export")

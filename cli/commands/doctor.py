@@ -27,6 +27,7 @@ from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.keyfile import KeyFileError, KeyFileNotPrivateError, load_key_file
 from caretrace.keys.private_file import rights_of_others
+from caretrace.operations.node import STATUS
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.members import decode_addresses
 from caretrace.protocol.versions import FIRST_PROGRAMS, how_to_support
@@ -108,7 +109,7 @@ def doctor(session: Session) -> Answer:
     The command changes nothing, and the node need not be running. Exit code 8 if it finds a problem.
     """
     home = home_of_node(session)
-    findings = list(examine(home, lambda: session.node.get("/v1/status", Json)))
+    findings = list(examine(home, lambda: session.node.get(STATUS.path(), Json)))
     if any(each.subject == "node" and each.state == "good" for each in findings):
         findings += (Finding("access log", *each) for each in silent_sources(session))
     is_well = all(finding.state != "bad" for finding in findings)

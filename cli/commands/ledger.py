@@ -17,7 +17,7 @@ from caretrace.client.http import Json, as_answer, report_of
 from caretrace.client.lookup import ask, find_transaction
 from caretrace.client.session import Session
 from caretrace.keys.private_file import write_private
-from caretrace.operations.ledger import BLOCK, TRANSACTION, OneBlock, OneTransaction
+from caretrace.operations.ledger import BLOCK, PRUNE_LEDGER, TRANSACTION, VERIFY_LEDGER, OneBlock, OneTransaction
 from caretrace.operations.node import STATUS
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.genesis import GENESIS_BYTES_MAX
@@ -142,7 +142,7 @@ def prune(session: Session) -> Answer:
     state stays, and existing receipts stay valid. This node can no longer show older transactions; other nodes can.
     """
     with _hint("history.too_few_copies", "when more members are connected; some members must keep all blocks"):
-        report = report_of(session.node, "/v1/ledger/prune", "removed", "blocks")
+        report = report_of(session.node, PRUNE_LEDGER.path(), "removed", "blocks")
     done = as_answer(report, PruningReport)
     sentence = f"Removed {counted(done.blocks, 'block')}. This node's history begins at block {done.from_:,}."
     return Answer(report, facts(report.items())).said(
@@ -187,7 +187,7 @@ def _hint(code: str, hint: str) -> Iterator[None]:
 
 
 def _verify_node(session: Session) -> LedgerReport:
-    report = report_of(session.node, "/v1/ledger/verify", "verified", "blocks")
+    report = report_of(session.node, VERIFY_LEDGER.path(), "verified", "blocks")
     return as_answer(report, LedgerReport)
 
 

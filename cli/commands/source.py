@@ -28,8 +28,10 @@ from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.operations.source import (
     COPIED_FILE,
+    FILE_EXPORT,
     PROBLEMS,
     PULL_FILE,
+    REPORT_EXPORT,
     SOURCE,
     WITHDRAW_DELETED,
     DeletedResources,
@@ -332,7 +334,7 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str, 
     for first in range(0, len(deleted), DELETIONS_AT_ONCE):
         some = DeletedResources(deleted[first : first + DELETIONS_AT_ONCE], system)
         withdrawn += _patiently(partial(ask, session, WITHDRAW_DELETED, some))[0].withdrawn
-    _patiently(partial(session.node.post, "/v1/source/reports", _report(index, missing), SourceStatus))
+    _patiently(partial(session.node.post, REPORT_EXPORT.path(), _report(index, missing), SourceStatus))
     fields = {"patients": standings, "records": results, "problems": refused, "skipped": index.skipped}
     fields |= {
         "deleted": len(deleted),
@@ -388,7 +390,7 @@ def _import_patients(
         stated = {"name": name, "patient": index.content(name), "resources": resources, "registers": registers}
         stated |= {"survivor": survivor} if (survivor := _survivor(index, name)) else {}
         body = msgspec.msgpack.encode(stated | more)
-        return _patiently(lambda: session.node.upload("/v1/source/exports", BytesIO(body), len(body), ExportedPatient))
+        return _patiently(lambda: session.node.upload(FILE_EXPORT.path(), BytesIO(body), len(body), ExportedPatient))
 
     def inventory(name: str) -> dict[str, Any]:
         stated = {"time_ms": index.extent.time_ms, "covered": index.kinds(), "failed": [*index.failures]}

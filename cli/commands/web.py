@@ -18,6 +18,7 @@ import msgspec
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import VIEWER_HEADER, Connection, Json, Node
 from caretrace.client.session import Session
+from caretrace.operations.node import STATUS
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from cli.command import Answer, Verb, show, wants_json
 from cli.options import reading
@@ -106,7 +107,7 @@ def relayed_answers(home: Home, node: Node) -> Answers:
         # Imported late: the gateway does not need it.
         from cli.commands.doctor import examine
 
-        return {"findings": list(examine(home, lambda: node.get("/v1/status", Json)))}
+        return {"findings": list(examine(home, lambda: node.get(STATUS.path(), Json)))}
 
     return {"/doctor": doctor}
 

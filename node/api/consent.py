@@ -264,7 +264,7 @@ class Consents:
             shown.decision, shown.code = "deny", WAITS
             shown.message, shown.hint = why_waits(entry.custodian, until_ms), REFUSALS[WAITS].hint
 
-    @route("POST /v1/consents/try", reveals=Reveals.CONSENTS, people=rights.patient_or_deciders, body=PACKED)
+    @route(operations.TRY_DRAFT.name, reveals=Reveals.CONSENTS, people=rights.patient_or_deciders, body=PACKED)
     async def try_draft(
         self, request: Request, patient: PatientDid, kind: Annotated[str, Query(pattern="^(grant|exclude)$")]
     ) -> DraftTrial:
@@ -312,7 +312,7 @@ class LabelRules:
         self._services = services
         self._labels = services.labels
 
-    @route("GET /v1/labels", reveals=Reveals.CONSENTS, people=rights.patient_or_deciders)
+    @route(operations.LABEL_TAG.name, reveals=Reveals.CONSENTS, people=rights.patient_or_deciders)
     async def label(self, request: Request, patient: PatientDid, sensitivity: Code) -> LabelTag:
         """The tag of a sensitivity under the patient's label key. ``/v1/label-rules`` covers all hospitals' keys.
 
@@ -328,14 +328,14 @@ class LabelRules:
             patient=patient, sensitivity=sensitivity, tag=tagged.tag.hex(), not_covered=list(tagged.strange)
         )
 
-    @route("GET /v1/label-rules", reveals=Reveals.CONSENTS, people=rights.patient_or_deciders)
+    @route(operations.LABEL_KEEPER.name, reveals=Reveals.CONSENTS, people=rights.patient_or_deciders)
     async def label_keeper(self, patient: PatientDid) -> LabelKeeper:
         """The member that writes the tags of a patient's rules by label, and the key to which questions are sealed."""
         with custody_problems():
             keeper = self._labels.keeper(person(patient, "patient"))
         return LabelKeeper(patient=patient, member=keeper.name, encryption_key=keeper.encryption_key.hex())
 
-    @route("POST /v1/label-rules", reveals=Reveals.CONSENTS, people=rights.patient_or_deciders, body=PACKED)
+    @route(operations.SEAL_LABEL_RULE.name, reveals=Reveals.CONSENTS, people=rights.patient_or_deciders, body=PACKED)
     async def label_rule(self, request: Request, patient: PatientDid) -> SealedLabelRule:
         """Pass a sealed question about a rule by label to the patient's hospital, and return its sealed answer.
 

@@ -110,7 +110,7 @@ class Emergencies:
         shown.actor = shown.practitioner
         return named(self._services, shown, shown.practitioner, shown.member)
 
-    @route("GET /v1/cases/{case}/linked", reveals=Reveals.TRAIL, people=rights.physicians_of_case)
+    @route(operations.LINKED_FILES.name, reveals=Reveals.TRAIL, people=rights.physicians_of_case)
     async def linked(self, case: TypedId) -> LinkedFiles:
         """Other files of the patient in an open emergency, as far as this member or the patient's hospital knows them.
 

@@ -11,6 +11,7 @@ from starlette.responses import Response
 
 from caretrace.answers.epcis import CaptureError, CaptureJob, CaptureResult, CaptureStart
 from caretrace.answers.problem import Problem
+from caretrace.operations.product import CAPTURE, CAPTURE_JOB, EPCIS_EVENTS
 from node.api.replies import JSON_TYPE, MEDIA_TYPE, OCTETS, Content, Refusal, Reply, words_of
 from node.api.routes import (
     JSON,
@@ -24,7 +25,6 @@ from node.supply_chain.epcis.operations import OWN_NAMESPACE
 from node.supply_chain.epcis.store import CapturedEvent, QueryError, read_query
 from node.views.rendering import show_time_ms
 
-CAPTURE, EVENTS = "/epcis/capture", "/epcis/events"
 DOCUMENT_BYTES_MAX = 16 << 20
 HEADERS = {"GS1-EPCIS-Version": "2.0.0", "GS1-CBV-Version": "2.0.0"}
 BEHAVIOUR = "GS1-Capture-Error-Behaviour"
@@ -53,7 +53,7 @@ class Epcis:
         """Use the store of captured events."""
         self._capture = services.capture
 
-    @route("POST /epcis/capture", reveals=Reveals.GOODS, body=_DOCUMENT.also(OCTETS), status=202)
+    @route(CAPTURE.name, reveals=Reveals.GOODS, body=_DOCUMENT.also(OCTETS), status=202)
     async def capture(self, request: Request) -> Reply[CaptureStart] | Refusal:
         """Capture a document. Its job shows the result of each event."""
         # GS1's default is "rollback". The command line sends octets, and promises that one bad event does not stop the
@@ -73,9 +73,9 @@ class Epcis:
             return _refusal(
                 429, "CaptureLimitExceededException", "epcis.busy", words_of("epcis.busy"), {"retry-after": "1"}
             )
-        return _reply(CaptureStart(capture_id=job), 202, {"location": f"{CAPTURE}/{job}", BEHAVIOUR: behaviour})
+        return _reply(CaptureStart(capture_id=job), 202, {"location": CAPTURE_JOB.path(job=job), BEHAVIOUR: behaviour})
 
-    @route("GET /epcis/capture/{job}", reveals=Reveals.GOODS)
+    @route(CAPTURE_JOB.name, reveals=Reveals.GOODS)
     async def job(self, job: str) -> Reply[CaptureJob] | Refusal:
         """The progress of a capture, with the reason for each refused event."""
         found = await trio.to_thread.run_sync(self._capture.job, job)
@@ -109,10 +109,10 @@ class Epcis:
         if result["status"] == "refused":
             kind = "ValidationException" if result["code"] == "epcis.invalid" else "CaptureException"
             return _refusal(400 if kind == "ValidationException" else 409, kind, result["code"], result["detail"])
-        location = f"{EVENTS}/{quote(result['eventID'], safe='')}"
+        location = f"{EPCIS_EVENTS.path()}/{quote(result['eventID'], safe='')}"
         return _reply(msgspec.convert(result, CaptureResult), 201, {"location": location})
 
-    @route("GET /epcis/events", reveals=Reveals.GOODS)
+    @route(EPCIS_EVENTS.name, reveals=Reveals.GOODS)
     async def events(self, request: Request) -> EpcisResults:
         """Find events by the standard's parameters.
 
@@ -135,7 +135,7 @@ class Epcis:
         link = urlencode([*kept, ("nextPageToken", token)])
         # The standard puts the token into a header. Add it here too, for people who only keep the document.
         answer["epcisBody"]["queryResults"]["resultsBody"]["caretrace:nextPageToken"] = token
-        return _reply(answer, headers={"link": f'<{EVENTS}?{link}>; rel="next"'})
+        return _reply(answer, headers={"link": f'<{EPCIS_EVENTS.path()}?{link}>; rel="next"'})
 
     @route("GET /epcis/events/{event:path}", reveals=Reveals.GOODS)
     async def event(self, event: str, request: Request) -> EpcisEvent:

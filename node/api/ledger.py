@@ -15,6 +15,8 @@ from starlette.responses import Response
 from caretrace.answers import ledger as answers
 from caretrace.answers.events import BlockEvents, TransactionEvents
 from caretrace.operations import ledger as operations
+from caretrace.operations.access_log import VERIFY_LOG
+from caretrace.operations.record import VERIFY_VAULT
 from caretrace.protocol.block import OUTCOME, single_outcomes
 from caretrace.protocol.codec import DecodeError, encode
 from caretrace.protocol.consent import EndExclusion, Revoke
@@ -113,7 +115,7 @@ class Transactions:
         self._commits = services.commits
 
     @route(
-        "POST /v1/transactions",
+        operations.SUBMIT.name,
         reveals=Reveals.NOTHING,
         people=rights.signer_of_body,
         offices=[DESK, OFFICER],
@@ -177,7 +179,7 @@ class Transactions:
         return shown
 
     @route(
-        "GET /v1/transactions/{tx_id}/receipt",
+        operations.RECEIPT_FILE.name,
         reveals=Reveals.TRANSACTIONS,
         people=rights.knowers_of_id,
         offices=[DESK, OFFICER],
@@ -227,7 +229,7 @@ class Transactions:
         if not self._ledger.contains(tx_id) and not self._commits.why_dropped(tx_id):
             await self._commits.wait_for(tx_id, wait_s)
 
-    @route("POST /v1/sponsor", reveals=Reveals.NOTHING, offices=[DESK, OFFICER], body=PACKED)
+    @route(operations.SPONSOR.name, reveals=Reveals.NOTHING, offices=[DESK, OFFICER], body=PACKED)
     async def sponsor(self, request: Request) -> answers.MemberSignature:
         """Add this member's signature, as the last one, to a call for which its operator decides.
 
@@ -340,7 +342,7 @@ class Lookups:
         self._services = services
         self._ledger = services.ledger
 
-    @route("GET /v1/resolve/{text}", reveals=Reveals.TRANSACTIONS, people=rights.anyone_for_their_part)
+    @route(operations.RESOLVE.name, reveals=Reveals.TRANSACTIONS, people=rights.anyone_for_their_part)
     async def resolve(self, request: Request, text: Annotated[str, Path(max_length=128)]) -> answers.Matches:
         """Complete ids that begin with a prefix, at most 20. People only get ids that concern them."""
         if (thing := kind_of_id(text)) in THINGS:
@@ -442,7 +444,7 @@ class Events:
         self._commits = services.commits
         self._followers = 0
 
-    @route("GET /v1/events", reveals=Reveals.TRANSACTIONS, view=filtered())
+    @route(operations.EVENT_STREAM.name, reveals=Reveals.TRANSACTIONS, view=filtered())
     async def follow(self, request: Request) -> BlockStream:
         """One message for each block, with its height as id; ``Last-Event-ID`` resumes above a height.
 
@@ -530,19 +532,19 @@ class Verification:
         self._services = services
         self._busy = {name: trio.CapacityLimiter(1) for name in ("ledger", "vault", "log")}
 
-    @route("POST /v1/ledger/verify", reveals=Reveals.NETWORK)
+    @route(operations.VERIFY_LEDGER.name, reveals=Reveals.NETWORK)
     async def verify_ledger(self) -> LedgerLines:
         """Verify every block: progress from time to time, then the report."""
         return self._answer("ledger", self._tell_ledger)
 
-    @route("POST /v1/vault/verify", reveals=Reveals.RECORDS)
+    @route(VERIFY_VAULT.name, reveals=Reveals.RECORDS)
     async def verify_vault(self, backup: Backup = None) -> VaultLines:
         """Open every record of this member, compare it with the ledger, and restore it from a backup; with progress."""
         if backup is not None and not await trio.Path(backup).is_dir():
             raise ProblemError(400, "request.invalid", "there is no such folder", field="backup")
         return self._answer("vault", partial(self._tell_vault, FilePath(backup) if backup else None))
 
-    @route("POST /v1/log/verify", reveals=Reveals.NETWORK)
+    @route(VERIFY_LOG.name, reveals=Reveals.NETWORK)
     async def verify_log(self) -> AccessLogLines:
         """Compare this member's whole access log with its seals on the ledger; with progress."""
         return self._answer("log", self._tell_log)
@@ -563,7 +565,7 @@ class Verification:
                 report = answers.StoppedJob(stopped=str(errors.exceptions[0]))
         await write(_line(report))
 
-    @route("POST /v1/ledger/prune", reveals=Reveals.NETWORK)
+    @route(operations.PRUNE_LEDGER.name, reveals=Reveals.NETWORK)
     async def prune_ledger(self) -> PruningLines:
         """Remove blocks that are older than the setting, if enough other members have them; with progress."""
         pruning = self._services.pruning

@@ -4,6 +4,7 @@ from typing import Annotated
 
 from fastapi import Path
 
+from caretrace.operations.access import LOGIN_PROOF
 from node.access_log.login_journal import Proof, find_proof
 from node.api.replies import ProblemError
 from node.api.routes import Reveals, route
@@ -20,7 +21,7 @@ class LoginProofs:
         """Use a node's parts."""
         self._services = services
 
-    @route("GET /v1/login-proofs/{login}", reveals=Reveals.NOTHING)
+    @route(LOGIN_PROOF.name, reveals=Reveals.NOTHING)
     async def proof(self, login: LoginDigest) -> Proof:
         """Who was logged in for a call: SHA-256 of ``key`` and ``said`` is the ``login`` on the ledger."""
         folder, secrets = self._services.logins_folder, self._services.custodian.encryption_secrets

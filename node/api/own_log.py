@@ -29,6 +29,7 @@ from caretrace.answers.access_log import (
 from caretrace.answers.trail import ActorNames
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.encryption import SealError, open_at_rest
+from caretrace.operations.access_log import LOOKS, PROOF_OF_LOOK, REPEATED_OPENINGS, SEALED_LOOKS
 from caretrace.protocol.codec import DecodeError
 from caretrace.protocol.ids import IdKind
 from node.access_log.days import zone_name
@@ -351,7 +352,7 @@ class LogLines:
         """Use a node's parts."""
         self._services = services
 
-    @route("GET /v1/audit/patients/{did}/log", reveals=Reveals.TRAIL, people=rights.patient_in_path, view=OWN_FILES)
+    @route(REPEATED_OPENINGS.name, reveals=Reveals.TRAIL, people=rights.patient_in_path, view=OWN_FILES)
     async def log(self, request: Request, did: PathDid, seal: SealNumber = None) -> LogPage:
         """How often this member has released keys of a patient's records again, with the proofs to its seals."""
         await refuse_limited(request, self._services, person(did, "did"))
@@ -433,7 +434,7 @@ class AccessHistoryRoutes:
         self._ledger = services.ledger
         self._member = services.custodian.member
 
-    @route("GET /v1/looks", reveals=Reveals.TRAIL, people=rights.patient_or_readers, view=OWN_FILES)
+    @route(LOOKS.name, reveals=Reveals.TRAIL, people=rights.patient_or_readers, view=OWN_FILES)
     async def looks(
         self,
         request: Request,
@@ -495,7 +496,7 @@ class AccessHistoryRoutes:
             time=first.time,
         )
 
-    @route("GET /v1/looks/seals", reveals=Reveals.TRAIL, people=rights.patient_or_readers, view=OWN_FILES)
+    @route(SEALED_LOOKS.name, reveals=Reveals.TRAIL, people=rights.patient_or_readers, view=OWN_FILES)
     async def seals(self, request: Request, whose: Whose, member: Member, log: Short, seal: Start = None) -> LogPage:
         """The lines of one of the list's logs, with the proofs that none was changed or left out after its seal."""
         page = await self._first(request, whose, member, SealsQuery(log, seal), LogPage)
@@ -503,7 +504,7 @@ class AccessHistoryRoutes:
             raise not_found("log", "log.not_found")
         return page
 
-    @route("GET /v1/looks/proof", reveals=Reveals.TRAIL, people=rights.patient_or_readers, view=OWN_FILES)
+    @route(PROOF_OF_LOOK.name, reveals=Reveals.TRAIL, people=rights.patient_or_readers, view=OWN_FILES)
     async def proof(self, request: Request, whose: Whose, member: Member, line: Short) -> LineProof:
         """The proof of one sealed line of a hospital's own log, in MessagePack (spec/access-log.md)."""
         proof = await self._first(request, whose, member, ProofQuery(line), bytes)

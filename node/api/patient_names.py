@@ -92,7 +92,7 @@ class PatientNumberRoutes:
         self._services = services
 
     @route(
-        "POST /v1/patient-numbers",
+        operations.COMPARE_NUMBERS.name,
         reveals=Reveals.IDENTITY,
         staff=Scopes("cu", "Patient"),
         programs=Scopes("cu", "Patient"),

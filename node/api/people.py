@@ -283,7 +283,7 @@ class Guardians:
         self._custodian = services.custodian
         self._wall_ms = services.wall_ms
 
-    @route("POST /v1/guardians/attest", reveals=Reveals.NOTHING, body=PACKED)
+    @route(operations.ATTEST.name, reveals=Reveals.NOTHING, body=PACKED)
     async def attest(self, request: Request) -> MemberSignature:
         """Sign the appointment of a guardian, or the claim of an unclaimed file, as the first of two members.
 

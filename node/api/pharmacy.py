@@ -12,10 +12,11 @@ from msgspec import UNSET
 from caretrace.answers.fields import Omittable
 from caretrace.answers.product import Arrivals, CounterNotices, CounterVerdict, Custody, CustodyStep, UnreportedPack
 from caretrace.keys.did import encode_did
+from caretrace.operations.goods import Receive, Unpack
 from caretrace.protocol import gs1
 from caretrace.protocol.product_state import LOTS, SERIES
 from node.api import rights
-from node.api.product_acts import Receive, Unpack
+from node.api.product_acts import carry_out
 from node.api.replies import ProblemError, decode_json, hint_of, person, words_of
 from node.api.routes import JSON, Reveals, route
 from node.api.scanning import Barcodes, InQuery, Scanned, Verdicts, trying
@@ -275,7 +276,7 @@ class PharmacyArrivals:
     async def receive(self, request: Request) -> Arrivals:
         """Accept a shipment or a part of it, or send it back. The answer comes once the ledger has that."""
         wish = decode_json(await request.body(), Receive)
-        left = await self._after(wish.act(self._trade))
+        left = await self._after(carry_out(wish, self._trade))
         who = encode_did(pharmacist) if (pharmacist := _pharmacist(request)) else "the operator"
         log.info("%s %s goods of shipment %s", who, "received" if wish.accept else "sent back", wish.shipment)
         return left
@@ -289,7 +290,7 @@ class PharmacyArrivals:
     )
     async def unpack(self, request: Request) -> Arrivals:
         """Open a container. The answer comes once the ledger has that."""
-        return await self._after(decode_json(await request.body(), Unpack).act(self._trade))
+        return await self._after(carry_out(decode_json(await request.body(), Unpack), self._trade))
 
     async def _after(self, act: Awaitable[list[Submission]]) -> Arrivals:
         for done in await trying(act):

@@ -1,7 +1,7 @@
 """The routes about medicines and devices. They read requests and write answers; ``node.supply_chain`` does the work.
 
 ``Products`` has this member's acts, verification, history and stock. ``Implants`` follows devices after they were
-implanted, so that recalls reach them. ``product_acts`` has the forms of the acts, ``scanning`` reads and judges
+implanted, so that recalls reach them. ``product_acts`` carries the acts out, ``scanning`` reads and judges
 barcodes, and ``pharmacy`` serves the pages for pharmacists.
 """
 
@@ -10,14 +10,12 @@ from operator import or_
 from typing import Annotated
 from urllib.parse import unquote
 
-import msgspec
 import trio
 from fastapi import Path, Query, Request
 from msgspec import UNSET
 from starlette.datastructures import QueryParams
 
 from caretrace.answers.product import (
-    NAME_CHARS_MAX,
     Barcode,
     Catalog,
     CatalogChanges,
@@ -40,13 +38,14 @@ from caretrace.answers.product import (
     SubmittedActs,
 )
 from caretrace.operations import product as operations
-from caretrace.operations.product import ImplantSource
+from caretrace.operations.goods import ACT, FORMS
+from caretrace.operations.product import ImplantSource, ProductTable
 from caretrace.protocol import gs1
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.product import lot_id
 from node.api import rights
 from node.api.people import links_of
-from node.api.product_acts import FORMS
+from node.api.product_acts import carry_out
 from node.api.replies import ProblemError, decode_json, hint_of, not_found, person, typed, words_of
 from node.api.routes import (
     JSON,
@@ -69,25 +68,6 @@ ACTS = "/v1/products/acts"
 InPath = Annotated[str, Path(max_length=64)]
 
 
-_Name = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_CHARS_MAX)]
-
-
-class ProductRow(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
-    """A product's name and strength."""
-
-    gtin: str
-    name: _Name
-    strength: _Name | None = None
-
-
-class ProductTable(msgspec.Struct, forbid_unknown_fields=True, frozen=True):
-    """Names of products. With ``replace``, all others are removed. With ``dry_run``, the changes are only counted."""
-
-    products: list[ProductRow]
-    replace: bool = False
-    dry_run: bool = False
-
-
 class Products:
     """The routes about products."""
 
@@ -102,7 +82,7 @@ class Products:
         self._verdicts = Verdicts(services)
 
     @route(
-        "POST /v1/products/acts/{act}",
+        ACT.name,
         reveals=Reveals.GOODS,
         body=JSON.of(reduce(or_, FORMS.values())).up_to(ACT_BYTES_MAX),
         status=202,
@@ -116,7 +96,7 @@ class Products:
         if form is None:
             raise ProblemError(404, "http.no_such_path", f"one of {', '.join(FORMS)}", field="act")
         wish = decode_json(await request.body(), form)
-        done = await trying(wish.act(self._trade))
+        done = await trying(carry_out(wish, self._trade))
         calls = [
             SubmittedAct(
                 transaction=each.transaction.hex(),
@@ -171,7 +151,7 @@ class Products:
         self._add_responder(shown, asked)
         return shown
 
-    @route("GET /v1/products/lot-verdict", reveals=Reveals.GOODS, people=rights.anyone)
+    @route(operations.LOT_VERDICT.name, reveals=Reveals.GOODS, people=rights.anyone)
     async def verify_lot(
         self, request: Request, gtin: InQuery, lot: InQuery, exp: InQuery | None = None, guessed: bool = False
     ) -> LotVerdict:
@@ -256,7 +236,7 @@ class Products:
         """The names and strengths that this member has given to products."""
         return Catalog(products=await trio.to_thread.run_sync(self._trade.book.products))
 
-    @route("POST /v1/products/catalog", reveals=Reveals.GOODS, body=JSON.of(ProductTable).up_to(CATALOG_BYTES_MAX))
+    @route(operations.NAME_PRODUCTS.name, reveals=Reveals.GOODS, body=JSON.of(ProductTable).up_to(CATALOG_BYTES_MAX))
     async def name_products(self, request: Request) -> CatalogChanges:
         """Store names and strengths of products, for the pharmacy's pages. Each replaces the one with its GTIN."""
         wish, book = decode_json(await request.body(), ProductTable), self._trade.book

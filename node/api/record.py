@@ -155,7 +155,7 @@ class Records:
         self._services = services
         self._ledger = services.ledger
 
-    @route("GET /v1/records", reveals=Reveals.RECORDS, people=rights.readers_of_records)
+    @route(operations.LIST_RECORDS.name, reveals=Reveals.RECORDS, people=rights.readers_of_records)
     async def records(
         self,
         request: Request,
@@ -222,7 +222,7 @@ class Records:
         shown.transaction = await made_by(self._services, raw, shown.height)
         return shown
 
-    @route("POST /v1/records/{record}/release", reveals=Reveals.NOTHING, people=rights.signer_of_body, body=PACKED)
+    @route(operations.RELEASE_RECORD.name, reveals=Reveals.NOTHING, people=rights.signer_of_body, body=PACKED)
     async def release(self, record: RecordId, request: Request) -> RecordRelease:
         """Let a patient read a waiting record. The body is a MessagePack array with a clinician's key and signature."""
         try:
@@ -502,7 +502,7 @@ class Holders:
         self._member = services.custodian.member
         self._copies = services.copies
 
-    @route("POST /v1/records/{record}/forget", reveals=Reveals.NOTHING, people=rights.signer_of_body, body=PACKED)
+    @route(operations.FORGET_RECORD.name, reveals=Reveals.NOTHING, people=rights.signer_of_body, body=PACKED)
     async def forget(self, record: RecordId, request: Request) -> ForgottenRecord:
         """Remove the digests by which this member recognises an erased version. An import can then add it again.
 
@@ -528,7 +528,7 @@ class Holders:
         log.info("the facts of record %s are forgotten, as its patient wants", raw.hex())
         return ForgottenRecord(record=record, forgotten=True)
 
-    @route("POST /v1/records/{record}/copy", reveals=Reveals.NOTHING)
+    @route(operations.COPY_RECORD.name, reveals=Reveals.NOTHING)
     async def copy(self, record: RecordId, anew: Anew = False) -> CopyProgress:
         """Continue to fetch a copy for this node's member. With ``anew``, replace a damaged copy.
 
@@ -652,7 +652,7 @@ class NewRecords:
         self._filing = Filing(services.filing)
 
     @route(
-        "POST /v1/records",
+        operations.FILE_RECORDS.name,
         reveals=Reveals.RECORDS,
         programs=Scopes("cu", "record"),
         view=OWN_FILES,
@@ -752,7 +752,7 @@ class NewRecords:
         return outcome.code if outcome else ""
 
     @route(
-        "POST /v1/record-pairings",
+        operations.PAIR_RECORDS.name,
         reveals=Reveals.RECORDS,
         programs=Scopes("cu", "record"),
         body=PACKED.up_to(PAIRINGS_BYTES_MAX),

@@ -112,7 +112,7 @@ class SourceRoutes:
         await self._source.request(patient, wish.answers)
         return await self._file(patient)
 
-    @route("POST /v1/source/exports", reveals=Reveals.IDENTITY, body=BINARY.up_to(EXPORT_BYTES_MAX))
+    @route(operations.FILE_EXPORT.name, reveals=Reveals.IDENTITY, body=BINARY.up_to(EXPORT_BYTES_MAX))
     async def take_export(self, request: Request) -> ExportedPatient:
         """File one patient's part of a Bulk Data export. Doing it again changes nothing.
 
@@ -146,7 +146,7 @@ class SourceRoutes:
             problems=len(done.tally.problems),
         )
 
-    @route("POST /v1/source/reports", reveals=Reveals.NOTHING, body=JSON.of(ExportReport))
+    @route(operations.REPORT_EXPORT.name, reveals=Reveals.NOTHING, body=JSON.of(ExportReport))
     async def take_report(self, request: Request) -> SourceStatus:
         """Note what an export covers, and its ``failures``. Readers see these as gaps until an export repeats them."""
         report = await read_body(request, ExportReport)

@@ -13,6 +13,7 @@ from starlette.responses import Response
 
 from caretrace.answers.trail import ActorNames, TrailLine, TrailPage
 from caretrace.keys.did import is_did, parse_did
+from caretrace.operations.trail import NETWORK_TRAIL, PATIENT_TRAIL, PRACTITIONER_TRAIL, PROOF_OF_TRAIL, RECORD_TRAIL
 from caretrace.protocol.codec import encode
 from caretrace.protocol.ids import IdKind
 from node.api import rights
@@ -138,15 +139,13 @@ class Audits:
         self._ledger = services.ledger
 
     @route(
-        "GET /v1/audit/patients/{did}",
+        PATIENT_TRAIL.name,
         reveals=Reveals.TRAIL,
         people=rights.patient_in_path,
         offices=[OFFICER],
         view=filtered("did"),
     )
-    @route(
-        "GET /v1/audit/practitioners/{did}", reveals=Reveals.TRAIL, people=rights.person_in_path, view=filtered("did")
-    )
+    @route(PRACTITIONER_TRAIL.name, reveals=Reveals.TRAIL, people=rights.person_in_path, view=filtered("did"))
     async def person(self, request: Request, did: PathDid, part: AskedPart) -> TrailPage:
         """Who read or changed a patient's data; or what a practitioner read, requested, and was refused."""
         subject = person(did, "did")
@@ -155,7 +154,7 @@ class Audits:
         page.withheld = isinstance(viewer, DelegateViewer) or UNSET
         return page
 
-    @route("GET /v1/audit/patients/{did}/proof", reveals=Reveals.TRAIL, people=rights.patient_in_path)
+    @route(PROOF_OF_TRAIL.name, reveals=Reveals.TRAIL, people=rights.patient_in_path)
     async def proof(
         self, request: Request, did: PathDid, limit: Outcomes = 150, before: Before = None, bytes_max: BytesMax = None
     ) -> TrailProof:
@@ -175,7 +174,7 @@ class Audits:
         return Response(encode(page), media_type=MSGPACK)
 
     @route(
-        "GET /v1/audit/records/{record}",
+        RECORD_TRAIL.name,
         reveals=Reveals.TRAIL,
         people=rights.patient_of_record,
         view=filtered("record"),
@@ -209,7 +208,7 @@ class Audits:
         """The calls of a member's organisation, and the decisions about the member."""
         return await self._trail(request, self._known(name).organisation_key, part)
 
-    @route("GET /v1/audit/network", reveals=Reveals.TRAIL, offices=[OFFICER], view=filtered("member"))
+    @route(NETWORK_TRAIL.name, reveals=Reveals.TRAIL, offices=[OFFICER], view=filtered("member"))
     async def network(
         self,
         request: Request,

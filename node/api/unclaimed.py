@@ -50,7 +50,7 @@ class UnclaimedFiles:
         self._names = services.patient_search.names
 
     @route(
-        "POST /v1/patient-files",
+        operations.REGISTER_FILE.name,
         reveals=Reveals.IDENTITY,
         programs=Scopes("cu", "Patient"),
         offices=[DESK],

@@ -52,11 +52,10 @@ def test_a_command_does_not_load_the_other_commands_of_its_group() -> None:
     assert "cli.commands.patient.export" not in json.loads(done.stdout)
 
 
-def test_no_new_request_of_a_command_goes_without_a_declared_operation() -> None:
-    """Lower the number when you declare one in ``caretrace.operations``."""
-    paths = sum(path.read_text("utf-8").count('"/v1/') for path in python_files("cli"))
+def test_no_client_writes_a_path_instead_of_using_its_declaration() -> None:
+    clients = python_files("cli", "caretrace/client")
 
-    assert paths <= 49
+    assert [shown(path) for path in clients if '"/v1/' in path.read_text("utf-8")] == []
 
 
 def test_no_client_reads_an_answer_with_a_struct_of_its_own() -> None:

@@ -36,6 +36,7 @@ from caretrace.operations import officer
 from caretrace.operations.consent import CONSENT, OneConsent
 from caretrace.operations.operation import OfPatient
 from caretrace.operations.study import DESCRIBE_STUDY, StudyDescription
+from caretrace.operations.trail import RECORD_TRAIL, TrailOfRecord
 from caretrace.protocol.consent import CareTeamChanged, ChangeCareTeam, Period
 from caretrace.protocol.people import Delegate, RevokePractitioner
 from caretrace.protocol.record import RecordRegistered
@@ -450,3 +451,12 @@ def test_the_whole_library_loads_no_other_package_of_ours_and_no_server() -> Non
     assert eager == "0"
     assert not {"cli", "node", "storage", "consensus", "testnet", "click", "trio", "libp2p", "plyvel"} & set(loaded)
     assert not hasattr(caretrace, "Clinet")
+
+
+def test_a_trail_has_only_the_lines_of_the_period(cast: Cast) -> None:
+    cast.pia.records.read(cast.record)
+
+    whole = cast.pia.ask(RECORD_TRAIL, TrailOfRecord(cast.record))
+    early = cast.pia.ask(RECORD_TRAIL, TrailOfRecord(cast.record, to="2001-01-01T00:00:00Z"))
+
+    assert ([line.action for line in whole.entries], early.entries) == (["add-record", "read"], [])

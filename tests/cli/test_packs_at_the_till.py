@@ -7,9 +7,13 @@ from typing import Any
 
 import pytest
 
+from caretrace import Client, UsageError
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json, Node
 from caretrace.keys.did import encode_did
+from caretrace.operations import goods
+from caretrace.operations.operation import NoQuestion
+from caretrace.operations.product import STOCK
 from caretrace.protocol.members import AssignPrefix, Propose, VoteOn
 from caretrace.protocol.transaction import derived_id
 from tests.support.council import organisation
@@ -230,3 +234,21 @@ def test_events_beyond_the_first_page_are_found_by_what_that_ends_with(network: 
     for condition in ("storing", "bizStep=storing"):
         refused = network.run("product", "events", "--where", condition, "--node", "north")
         assert "EQ_bizStep" in refused.stderr
+
+
+def test_the_library_moves_packs_and_raises_for_one_that_must_not_be_given(network: Operated) -> None:
+    north, south = (
+        Client(network.folder / at, network.folder / "wallet", timeout_s=PATIENCE_S) for at in ("north", "south")
+    )
+    packs = [goods.Packs(gtin=GTIN, serials=["0001", "0002"])]
+
+    shipped = north.goods.carry_out(goods.Ship(packs=packs, to="south", until_s=network.chain.time_ms // 1000 + 3600))
+    received = south.goods.carry_out(goods.Receive(shipment=shipped.holding))
+    north.goods.carry_out(goods.Recall(gtin=GTIN, lot=LOT, level=1))
+
+    assert [each.method for each in (*shipped.receipts, *received.receipts)] == ["product.ship", "product.receive"]
+    assert [(each.packs, each.recalled) for each in north.ask(STOCK, NoQuestion()).lots] == [(2, True)]
+    with pytest.raises(CareTraceError, match="recalled"):
+        north.goods.carry_out(goods.Dispense(gtin=GTIN, serial="0003", patient=PIA))
+    with pytest.raises(UsageError, match="act is a Packs"):
+        south.goods.carry_out(packs[0])

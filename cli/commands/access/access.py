@@ -20,11 +20,11 @@ from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.client.writing import await_commit
 from caretrace.keys.did import encode_did
-from caretrace.operations.access import ACCESSES, PERMIT, AccessesQuestion, OnePermit
+from caretrace.operations.access import ACCESSES, LOGIN_PROOF, PERMIT, AccessesQuestion, OnePermit
 from caretrace.operations.emergency import EMERGENCY, OneEmergency
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Noun
-from cli.layout import facts, short, table
+from cli.layout import facts, purpose_words, short, table
 from cli.local_time import hospital_zone, time_cell, zone_title
 from cli.lookup import actor_of, whom_to_ask
 from cli.options import any_case, concerned, reading, signing
@@ -163,7 +163,7 @@ def _access_row(session: Session, fields: Json) -> list[object]:
         each.hospital or each.member,
         short(each.record),
         each.category,
-        each.purpose or each.reason,
+        purpose_words(each.purpose or "") or each.reason,
         _access_words(each),
         short(each.access or each.case or each.transaction),
     ]
@@ -219,7 +219,7 @@ def login(session: Session, thing: str) -> Answer:
     # A node of release 0.5.0 writes plain entries. Only the node can open newer ones.
     proof = find_proof(home_of_node(session).logins_folder, on_the_ledger, ())
     try:
-        proof = proof or session.node.get(f"/v1/login-proofs/{on_the_ledger.hex()}", Proof)
+        proof = proof or session.node.get(LOGIN_PROOF.path(login=on_the_ledger.hex()), Proof)
     except CareTraceError as error:
         if error.exit_code != Exit.NOT_FOUND:
             raise

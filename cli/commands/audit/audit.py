@@ -9,7 +9,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime
 from typing import get_args
-from urllib.parse import quote
 
 import click
 import msgspec
@@ -24,13 +23,14 @@ from caretrace.client.session import Session
 from caretrace.client.times import rfc3339, show_time
 from caretrace.client.trail import Query, TrailPage, VerifiedTrail, between, prove_trail, trail_pages, whole_trail
 from caretrace.operations.emergency import EMERGENCIES, EmergenciesQuestion
+from caretrace.operations.trail import NETWORK_TRAIL, PATIENT_TRAIL, PRACTITIONER_TRAIL, RECORD_TRAIL
 from caretrace.protocol.block import Event
 from caretrace.protocol.codes import CATEGORIES, PURPOSES
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from caretrace.protocol.transaction import METHODS
 from cli.command import Answer, Noun
-from cli.layout import short, table, to_the_second
+from cli.layout import is_brief, short, table, to_the_second
 from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zone_title
 from cli.lookup import actor
 from cli.options import any_case, concerned, reading
@@ -165,7 +165,7 @@ def patient(
     if prove:
         shown = _proved_trail(session, did, query, form, without)
     else:
-        shown = _trail_answer(session, f"/v1/audit/patients/{quote(did)}", query, form, without, OF_PATIENT)
+        shown = _trail_answer(session, PATIENT_TRAIL.path(did=did), query, form, without, OF_PATIENT)
     if form in ("table", "json") and session.status.protocol.version >= 3:
         shown = _with_successions(session, shown, did)
     if not looks and (form not in ("table", "json") or _KINDS["reads"] <= without):
@@ -230,7 +230,7 @@ def _with_looks(
 @concerned
 def record(session: Session, record_id: str, form: str, without: frozenset[str], **bounds: int | None) -> Answer:
     """Show what happened to one record, oldest first."""
-    path = f"/v1/audit/records/{quote(find_id(session, IdKind.RECORD, record_id))}"
+    path = RECORD_TRAIL.path(record=find_id(session, IdKind.RECORD, record_id))
     return _trail_answer(session, path, between(**bounds), form, without, OF_PATIENT)
 
 
@@ -247,7 +247,7 @@ def record(session: Session, record_id: str, form: str, without: frozenset[str],
 @concerned
 def practitioner(session: Session, who: str, form: str, without: frozenset[str], **bounds: int | None) -> Answer:
     """Show what a practitioner requested, read and was refused, oldest first."""
-    path = f"/v1/audit/practitioners/{quote(find_did(session, who))}"
+    path = PRACTITIONER_TRAIL.path(did=find_did(session, who))
     return _trail_answer(session, path, between(**bounds), form, without, OF_PRACTITIONER)
 
 
@@ -293,7 +293,7 @@ def audit_member(session: Session, name: str | None, form: str, **bounds: int | 
     """
     query, member = between(**bounds), name or session.status.member
     entries = list(_open_emergencies(session, member))
-    found = whole_trail(session, "/v1/audit/network", member=member, **query)
+    found = whole_trail(session, NETWORK_TRAIL.path(), member=member, **query)
     names = {member, *member_named(session, member).predecessors}
     lines = [(line_in(each), each) for each in found.entries]
     for finding in ("not-served", "refused", "read-elsewhere", "read-here", "read-own"):
@@ -387,7 +387,7 @@ def audit_network(session: Session, form: str, *, is_whole: bool, **bounds: int 
     entries: list[Json] = []
     openings: list[ShownLine] = []
     fields: Json = {}
-    for page in trail_pages(session, "/v1/audit/network", **query):
+    for page in trail_pages(session, NETWORK_TRAIL.path(), **query):
         fields = {"height": page.height, "time": page.time}
         for each in page.entries:
             line = line_in(each)
@@ -574,7 +574,7 @@ def _six_years_ago() -> int:
 
 def _trail_since(session: Session, did: str, from_s: int) -> TrailPage:
     """Return a patient's trail since the start of a period. It has no end, because a review may come late."""
-    path = f"/v1/audit/patients/{quote(did)}"
+    path = PATIENT_TRAIL.path(did=did)
     try:
         # What is served in the period may have been permitted before it.
         return whole_trail(session, path, **between(max(0, from_s - session.genesis.parameters.permit_s), None))
@@ -670,12 +670,12 @@ def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool)
         [
             *(time_cell(each.date, zone)[:10], each.recipient, each.address, each.what, each.purpose),
             *(each.count, time_cell(each.last, zone)[:10], short(each.transaction)),
-            *([_EXEMPTIONS.get(each.excluded or "", "listed")] if is_whole else []),
+            *([_EXEMPTIONS.get(each.excluded or "", "none" if is_brief() else "listed")] if is_whole else []),
         ]
         for each in listed
     ]
     return table(
-        [*columns, *(["WHY LEFT OUT"] if is_whole else [])],
+        [*columns, *(["EXEMPTION" if is_brief() else "WHY LEFT OUT"] if is_whole else [])],
         rows,
         "no disclosures that the rule requires",
         minor=("NODE ADDRESS", "TX", "LAST"),

@@ -6,6 +6,7 @@ from caretrace.answers.ledger import AccessLogReport, StoppedJob
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import as_answer, report_of
 from caretrace.client.session import Session
+from caretrace.operations.access_log import VERIFY_LOG
 from cli.command import Answer, Verb
 from cli.layout import facts, table
 from cli.options import reading
@@ -19,7 +20,7 @@ def verify_log(session: Session) -> Answer:
 
     Exit code 6 if a line was changed, added or removed after its seal. The node keeps taking lines meanwhile.
     """
-    report = report_of(session.node, "/v1/log/verify", "checked", "seals")
+    report = report_of(session.node, VERIFY_LOG.path(), "checked", "seals")
     if "stopped" in report:
         raise CareTraceError("log.failed", as_answer(report, StoppedJob).stopped, hint="see docs/operating/repair.md")
     found = as_answer(report, AccessLogReport)

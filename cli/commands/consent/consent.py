@@ -12,7 +12,6 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal
-from urllib.parse import quote
 
 import click
 from msgspec import structs
@@ -52,7 +51,7 @@ from caretrace.protocol.ids import IdKind, consent_or_exclusion
 from cli.command import Answer, Noun, read_input
 from cli.commands.outbox import calls_table
 from cli.consent_text import CONSENT_COLUMNS, category_words, consent_row, consent_sentence, provision_tree, status_of
-from cli.layout import facts, short, table, to_the_second
+from cli.layout import facts, purpose_words, short, table, to_the_second
 from cli.lookup import HOSPITAL_ENDS_SINCE, actor, people_in, with_names, with_others_in_force
 from cli.options import FILE, OnePerson, any_case, concerned, reading, restricting, signing, writing
 from cli.provisions import limits, wanted
@@ -232,7 +231,7 @@ def show(session: Session, consent_id: str, form: str) -> Answer:
     """Show a consent or an exclusion with all its provisions."""
     found = find_id(session, consent_or_exclusion(consent_id), consent_id)
     if form == "fhir":
-        resource = session.node.get(f"/v1/consents/{quote(found)}/fhir", Json)
+        resource = session.node.get(operations.CONSENT_AS_FHIR.path(consent=found), Json)
         return Answer({"resource": resource}, json.dumps(resource, indent=2))
     shown, fields = ask(session, operations.CONSENT, operations.OneConsent(found))
     left_out = ("provision", "paused", *(name for name in _ONLY_IF_SET if not fields.get(name)))
@@ -802,7 +801,7 @@ def try_draft(
 
 def _tried(session: Session, patient: str, draft: Grant | Exclude) -> Answer:
     kind = "exclude" if isinstance(draft, Exclude) else "grant"
-    fields = session.node.post_msgpack("/v1/consents/try", draft, Json, patient=patient, kind=kind)
+    fields = session.node.post_msgpack(operations.TRY_DRAFT.path(), draft, Json, patient=patient, kind=kind)
     readings = as_answer(fields, answers.DraftTrial).readings
     counts = Counter(each.decision for each in readings)
     summary = {word: counts[word] for word in _DECISIONS}
@@ -813,7 +812,12 @@ def _tried(session: Session, patient: str, draft: Grant | Exclude) -> Answer:
     elsewhere = sorted({member for each in readings for member in each.may_refuse})
     text += f"\n\nof {len(readings)}: {said}" if readings else ""
     rows = [
-        [each.time, wallet.shown(each.actor), f"{each.category} for {each.purpose}", _DECISIONS[each.decision]]
+        [
+            each.time,
+            wallet.shown(each.actor),
+            f"{each.category} for {purpose_words(each.purpose or '')}",
+            _DECISIONS[each.decision],
+        ]
         for each in readings
     ]
     permitted, refused, _ = summary.values()

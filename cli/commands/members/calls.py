@@ -23,7 +23,7 @@ from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key, organisation_key
 from caretrace.keys.did import encode_did
 from caretrace.keys.private_file import write_private
-from caretrace.operations.ledger import BLOCK, OneBlock
+from caretrace.operations.ledger import BLOCK, RECEIPT_FILE, OneBlock
 from caretrace.operations.members import PROPOSAL, OneProposal
 from caretrace.protocol.codec import DecodeError, Value, encode
 from caretrace.protocol.declaring import DECLARED
@@ -441,7 +441,7 @@ def _proposing_call(session: Session, proposal: bytes) -> Transaction | None:
         for each in ask(session, BLOCK, OneBlock(str(height)))[0].transactions or ():
             name = each.transaction
             if derived_id(from_hex(name)) == proposal:
-                return session.verify(session.node.get_bytes(f"/v1/transactions/{name}/receipt")).transaction
+                return session.verify(session.node.get_bytes(RECEIPT_FILE.path(tx_id=name))).transaction
     return None
 
 

@@ -14,7 +14,7 @@ from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.keyfile import KeyFile, load_key_file
 from caretrace.keys.private_file import write_private
-from caretrace.operations.ledger import STATE, OneKey
+from caretrace.operations.ledger import EPOCHS_FILE, GENESIS_FILE, STATE, OneKey
 from caretrace.protocol.block import (
     CERTIFICATE,
     HEADER,
@@ -116,8 +116,8 @@ def _invite_for(session: Session, keys: KeyFile, name: str) -> Invite:
         inviter=session.status.member,
         service_key=keys.public["service"],
         time_s=int(time.time()),
-        genesis=session.node.get_bytes("/v1/genesis"),
-        epochs=session.node.get_bytes("/v1/epochs"),
+        genesis=session.node.get_bytes(GENESIS_FILE.path()),
+        epochs=session.node.get_bytes(EPOCHS_FILE.path()),
         members=tuple(contacts),
         header=HEADER.decode(from_hex(head.header)),
         result=RESULT.decode(from_hex(head.result)),

@@ -35,6 +35,7 @@ from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import TRANSACTION, OneTransaction
 from caretrace.operations.members import MEMBER, PROPOSAL, PROPOSALS, OneMember, OneProposal
 from caretrace.operations.operation import NoQuestion
+from caretrace.operations.study import STUDIES
 from caretrace.protocol.block import majority, quorum
 from caretrace.protocol.codec import Role, Value
 from caretrace.protocol.epochs import EPOCHS_BYTES_MAX, EpochError, load_epochs
@@ -1166,7 +1167,7 @@ def _require_restarted(session: Session, fresh: KeyFile) -> None:
         CareTraceError: the node still uses keys that were replaced.
     """
     try:
-        session.node.get("/v1/studies", Json, limit=1)  # Such a node only answers requests about the network.
+        session.node.get(STUDIES.path(), Json, limit=1)  # Such a node only answers requests about the network.
     except CareTraceError as error:
         if error.code == "node.keys_replaced":
             fresh.path.unlink()

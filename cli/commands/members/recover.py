@@ -26,6 +26,7 @@ from caretrace.client.wallet import organisation_key
 from caretrace.keys.keyfile import KeyFileMissingError, load_key_file
 from caretrace.keys.private_file import write_private
 from caretrace.operations.ledger import STATE, OneKey
+from caretrace.operations.node import STATUS
 from caretrace.protocol.block import CERTIFICATE, HEADER, RESULT, Validator, ValidatorSet
 from caretrace.protocol.epochs import (
     EPOCHS_BYTES_MAX,
@@ -194,7 +195,7 @@ def _standing_of(home: Home) -> Status | None:
     """Ask a home's node for its state; None if it does not answer."""
     try:
         node: Node = Locator(None, home.path, None, None).connect(5.0, None)
-        return node.get("/v1/status", Status)
+        return node.get(STATUS.path(), Status)
     except CareTraceError:
         return None
 

@@ -14,10 +14,11 @@ from caretrace.client.lookup import ask, find_did
 from caretrace.client.session import Session
 from caretrace.client.trail import between
 from caretrace.operations import officer as operations
+from caretrace.operations.access_log import OFFICERS_LOOKS
 from caretrace.operations.officer import LISTED_MAX, Verdict
 from caretrace.operations.operation import A, Operation
 from cli.command import Answer, Noun
-from cli.layout import facts, table
+from cli.layout import facts, number_words, table
 from cli.local_time import Zone, hospital_zone, local_time, with_local_times
 from cli.options import concerned, reading, user_name, with_options
 from cli.own_log import answer_list, delivered_days, fetch_list, id_of, look_in
@@ -25,7 +26,6 @@ from cli.summary import Mark, counted
 from cli.times import SINCE, UP_TO
 from cli.trail_forms import as_csv, as_spreadsheet, settle
 from node.access_log.lines import with_marks
-from node.access_log.officer_rules import OFFICER
 from node.fhir.people import number_to_show, plain_words
 
 _GAPS = {
@@ -141,7 +141,13 @@ def find(session: Session, words: Sequence[str], born: str, by: str) -> Answer:
     """
     found, fields = _ask(session, operations.PATIENTS, by, text=" ".join(words), birth_date=born)
     rows = [
-        [each.name, each.birth_date, each.numbers, each.did, [one.number for one in each.complaints or ()]]
+        [
+            each.name,
+            each.birth_date,
+            [*map(number_words, each.numbers)],
+            each.did,
+            [one.number for one in each.complaints or ()],
+        ]
         for each in found.patients
     ]
     text = table(("NAME", "BORN", "NUMBERS", "DID", "COMPLAINTS"), rows, "nobody found")
@@ -168,7 +174,8 @@ def _about(patient: answers.KnownPatient) -> str:
         ("complaint", f"{each.number}, noted {_day(each.time)} by {each.by}. {each.note}".strip())
         for each in patient.complaints or ()
     ]
-    return facts([("patient", patient.name), ("born", patient.birth_date), ("numbers", patient.numbers), *complaints])
+    numbers = [*map(number_words, patient.numbers)]
+    return facts([("patient", patient.name), ("born", patient.birth_date), ("numbers", numbers), *complaints])
 
 
 @officer.command(example="caretrace officer complaint B-2026-17 4712 --note 'suspects a neighbour' --node north")
@@ -193,7 +200,8 @@ def complaint(
         replace=replaces,
         answered=answered,
     )
-    return Answer(fields, _about(noted)).headed(f"The complaint {number} is saved.", Mark.GOOD)
+    state = {None: "saved", True: "marked as answered", False: "open"}[answered]
+    return Answer(fields, _about(noted)).headed(f"The complaint {number} is {state}.", Mark.GOOD)
 
 
 @officer.command(example="caretrace officer complaints --node north")
@@ -236,7 +244,7 @@ def patient(
         "by": by or user_name(),
     }
     query = between(**bounds)
-    whole, line = fetch_list(session, f"{OFFICER}/looks", query | whose), "".join(line.lower().split())
+    whole, line = fetch_list(session, OFFICERS_LOOKS.path(), query | whose), "".join(line.lower().split())
     whole.entries = [each for each in with_marks(whole.entries) if id_of(look_in(each)).startswith(line)]
     listed = answer_list(session, whole, form, is_unfolded=unfold or bool(line))
     if line:
@@ -584,7 +592,7 @@ def breach(session: Session, people: Sequence[str], noticed_s: int, form: str, *
         [
             each.name,
             each.birth_date,
-            each.numbers or each.did or "forgotten",
+            [*map(number_words, each.numbers)] or each.did or "forgotten",
             _day(each.first),
             _day(each.last),
             *(each.accesses, each.kinds, each.explained),

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from caretrace.answers.officer import StoredTables
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.session import Session
+from caretrace.operations.access_log import STORE_TABLES
 from cli.command import Answer, Verb
 from cli.import_files import Part, files_in, forms_note, named_columns, read_parts, unreadable
 from cli.layout import facts, table
@@ -30,7 +31,7 @@ from node.access_log.intake import (
     FormError,
     HeaderError,
 )
-from node.access_log.officer_rules import OFFICER, Employee, ListedPatient, plain_id
+from node.access_log.officer_rules import Employee, ListedPatient, plain_id
 from node.config import Config, LogSource, load_config
 
 _ROWS_MAX = 2_000_000
@@ -175,7 +176,7 @@ def _send_rows(session: Session, kind: str, rows: Sequence[TableRow], *, replace
     with Progress("stored", "rows") as progress:
         for batch in _batches(_by_birth(rows)):
             body = {kind: batch, "replace": kind if replaces and not done else ""}
-            stored = session.node.post(f"{OFFICER}/tables", body, StoredTables)
+            stored = session.node.post(STORE_TABLES.path(), body, StoredTables)
             refused += stored.refused
             shortened += stored.shortened
             progress.tell(done := done + len(batch), len(rows))

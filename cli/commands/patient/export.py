@@ -26,6 +26,8 @@ from caretrace.client.trail import TRANSACTIONS, VerifiedTrail, receipt_of_line,
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, parse_did
 from caretrace.keys.private_file import private_writer, write_private
+from caretrace.operations.consent import CONSENT, CONSENT_AS_FHIR
+from caretrace.operations.trail import PATIENT_TRAIL
 from caretrace.protocol.codec import encode
 from caretrace.protocol.receipt import ReceiptError
 from caretrace.protocol.refusals import WITHHELD
@@ -151,14 +153,14 @@ class ExportedFile:
         return len(found.entries), failure
 
     def _lines(self) -> list[Json]:
-        return whole_trail(self._session, f"/v1/audit/patients/{quote(self._patient)}").entries
+        return whole_trail(self._session, PATIENT_TRAIL.path(did=self._patient)).entries
 
     def write_consents(self, lines: list[Json]) -> None:
         """Write every consent and exclusion that the trail names, as the ledger has it now."""
         made = [line.consent for line in map(line_in, lines) if line.action in ("grant", "exclude") and line.consent]
-        paths = [f"/v1/consents/{quote(consent)}" for consent in dict.fromkeys(made)]
-        self._write_json("consents.json", [self._session.node.get(path, Json) for path in paths])
-        resources = [{"resource": self._session.node.get(f"{path}/fhir", Json)} for path in paths]
+        ids, node = dict.fromkeys(made), self._session.node
+        self._write_json("consents.json", [node.get(CONSENT.path(consent=each), Json) for each in ids])
+        resources = [{"resource": node.get(CONSENT_AS_FHIR.path(consent=each), Json)} for each in ids]
         self._write_json("consents.fhir.json", {"resourceType": "Bundle", "type": "collection", "entry": resources})
 
     def write_research(self) -> None:

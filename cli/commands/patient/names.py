@@ -22,6 +22,7 @@ from caretrace.client.session import Session
 from caretrace.keys.did import is_did
 from caretrace.operations.operation import OfPatient
 from caretrace.operations.patient_names import (
+    COMPARE_NUMBERS,
     FIND_PATIENTS,
     FORGET_NAME,
     MOVE_NUMBERS,
@@ -38,7 +39,7 @@ from caretrace.operations.patient_names import (
 )
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Verb, wants_json
-from cli.layout import facts, printable, table
+from cli.layout import facts, number_words, printable, table
 from cli.local_time import hospital_zone, local_time
 from cli.options import reading, user_name
 from cli.progress import Progress
@@ -188,7 +189,10 @@ def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool
     text = f"removed any name, birth date and address, and {log.forgotten} of these from the access log: "
     fields |= {"forgotten_in_log": log.forgotten}
     fields |= {name: of_log[name] for name in ("kept_by", "searches_done") if name in of_log}
-    return Answer(fields, text + ", ".join(log.ids), _lasting(log, of_log))
+    return Answer(fields, text + ", ".join(log.ids), _lasting(log, of_log)).said(
+        f"Removed any name, birth date and address. The access log has forgotten {counted(log.forgotten, 'number')}.",
+        *map(number_words, log.ids),
+    )
 
 
 @click.command("searches", cls=Verb, example="caretrace patient searches --number 4712 --node north")
@@ -223,9 +227,6 @@ def searches(session: Session, number: str | None, first: datetime | None, last:
 
 
 # --- Numbers ----------------------------------------------------------------------------------------------------------
-
-
-_NUMBERS = "/v1/patient-numbers"
 
 
 class Comparison(NamedTuple):
@@ -314,7 +315,9 @@ def _ask_numbers(
     """Return how the numbers of a file stand to a patient. Names go in the body, because addresses may be logged."""
     flags = {"confirmed": "true" if is_confirmed else None, "keep": "true" if keep else None}
     body = {"people": traits, "same_person": is_confirmed, "by": user_name()}
-    return session.node.post(_NUMBERS, body, NumberComparison, patient=patient, number=list(numbers), **flags)
+    return session.node.post(
+        COMPARE_NUMBERS.path(), body, NumberComparison, patient=patient, number=list(numbers), **flags
+    )
 
 
 def _confirm_patient(who: str, bundle: FilePatient, doubt: str, *, may_ask: bool = True) -> bool:
@@ -398,7 +401,9 @@ def move(session: Session, wish: NumbersToMove) -> Answer:
     rows += [[each, "would move"] for each in done.left] + [[each, "undecided"] for each in done.undecided]
     rows += [[each.record, f"not moved: {each.why}"] for each in done.refused]
     said = {"would move" if wish.dry_run else "moved": done.numbers, "stay with the other patient": done.kept_numbers}
-    text = facts((f"numbers that {name}", printable(" ".join(each)) or None) for name, each in said.items())
+    text = facts(
+        (f"numbers that {name}", printable(" ".join(map(number_words, each))) or None) for name, each in said.items()
+    )
     notes = ["check the undecided records; to move them, add --record RECORD or --all"] if done.undecided else []
     if done.kept_numbers:
         notes.append("the records of the numbers that stay are not moved; if these are wrong too, move them as well")

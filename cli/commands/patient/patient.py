@@ -20,6 +20,7 @@ from caretrace.client.sending import make_body, read_draft, send
 from caretrace.client.session import Session
 from caretrace.client.times import rfc3339
 from caretrace.keys.did import encode_did, parse_did
+from caretrace.operations.ledger import SPONSOR
 from caretrace.operations.people import PERSON, REPRESENTED, OfPerson, PersonQuestion
 from caretrace.operations.study import RESEARCH
 from caretrace.protocol.codes import DELEGATED, ROLES
@@ -423,7 +424,7 @@ def confirm_guardian(session: Session, file: Path, yes: bool) -> Answer:
         raise CareTraceError("second.not_yours", detail, exit_code=Exit.REFUSED)
     if not yes:
         _ask_court(session, call)
-    second = session.node.post_msgpack("/v1/sponsor", [call.body_bytes, [first]], MemberSignature).signature
+    second = session.node.post_msgpack(SPONSOR.path(), [call.body_bytes, [first]], MemberSignature).signature
     started = time.monotonic()
     send(session, call.body_bytes, [first, from_hex(second)])
     return answer(session, call.id.hex(), started, _appointed)

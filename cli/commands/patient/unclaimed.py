@@ -18,6 +18,7 @@ from caretrace.client.sending import make_body, read_draft, send, write_draft
 from caretrace.client.session import Session
 from caretrace.client.wallet import Key
 from caretrace.keys.did import encode_did, is_did, parse_did
+from caretrace.operations.ledger import SPONSOR
 from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.operations.patient_names import (
     CHANGE_OBJECTION,
@@ -25,10 +26,12 @@ from caretrace.operations.patient_names import (
     NOTE_CHECK,
     OBJECTIONS,
     PATIENT_FILE,
+    REGISTER_FILE,
     CheckedIdentity,
     NameSearch,
     ObjectionChange,
 )
+from caretrace.operations.people import ATTEST
 from caretrace.protocol.people import FinishRecovery, IdentityEvidence
 from caretrace.protocol.transaction import LIFETIME_S_MAX, sign_body
 from cli.command import Answer, Verb
@@ -49,7 +52,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 def register_without_key(session: Session, number: str) -> Answer:
     """Have the node register the patient with a number, unless they have a file."""
-    fields = session.node.post("/v1/patient-files", {"numbers": [number]}, Json)
+    fields = session.node.post(REGISTER_FILE.path(), {"numbers": [number]}, Json)
     found = as_answer(fields, FileRegistration)
     sentence = f"The patient with the number {number} has a file{' without a key' * found.unclaimed}."
     done = Answer(fields, facts(fields.items()), "" if found.new else "this patient had a file already")
@@ -238,7 +241,7 @@ def confirm_claim(
         file = find_file(session, encode_did(did))
         note_check(session, file, key.signing_key, seen, checked_by, "" if yes else _IS_PATIENT)
         signatures = [sign_body(call.body_bytes, session.open(key)["signing"]), first]
-        last = session.node.post_msgpack("/v1/sponsor", [call.body_bytes, signatures], MemberSignature).signature
+        last = session.node.post_msgpack(SPONSOR.path(), [call.body_bytes, signatures], MemberSignature).signature
         started = time.monotonic()
         send(session, call.body_bytes, [*signatures, from_hex(last)])
         return answer(session, call.id.hex(), started, lambda _: {}).fields
@@ -279,5 +282,5 @@ def attesting_keys(session: Session, second: str) -> list[bytes]:
 
 def attest(session: Session, body: bytes, draft: Path) -> None:
     """Have this node's member sign a call as the first of two, and write it to a file."""
-    signature = session.node.post_msgpack("/v1/guardians/attest", body, MemberSignature).signature
+    signature = session.node.post_msgpack(ATTEST.path(), body, MemberSignature).signature
     write_draft(draft, body, from_hex(signature))

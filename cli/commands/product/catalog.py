@@ -9,12 +9,12 @@ from typing import NamedTuple
 import click
 import msgspec
 
-from caretrace.answers.product import NAME_CHARS_MAX, CatalogChanges, Product
+from caretrace.answers.product import NAME_CHARS_MAX, Product
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.lookup import ask
 from caretrace.client.session import Session
 from caretrace.operations.operation import NoQuestion
-from caretrace.operations.product import CATALOG
+from caretrace.operations.product import CATALOG, NAME_PRODUCTS, ProductRow, ProductTable
 from caretrace.protocol import gs1
 from cli.command import Answer, Verb
 from cli.import_files import Part, files_in, named_columns, read_parts, unreadable
@@ -173,8 +173,8 @@ def import_products(session: Session, file: Path, columns: Sequence[str], replac
             f"nothing was replaced, because {refusals[0].where} was refused: {refusals[0].field}: {refusals[0].reason}"
         )
         raise usage_error(detail, "correct the table; --dry-run without --replace lists the refused rows")
-    wish = {"products": products, "replace": replaces, "dry_run": dry_run}
-    changes = session.node.post("/v1/products/catalog", wish, CatalogChanges)
+    rows = [ProductRow(each.gtin, each.name, each.strength) for each in products]
+    changes, _ = ask(session, NAME_PRODUCTS, ProductTable(rows, replaces, dry_run))
     shown = msgspec.to_builtins(changes) | {
         "refused": len(refusals),
         "columns": [f"{field}={title}" for field, title in tables.columns.items()],

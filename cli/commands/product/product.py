@@ -18,6 +18,7 @@ import msgspec
 from caretrace.answers import product as answers
 from caretrace.answers.epcis import CaptureJob, CaptureResult, CaptureStart
 from caretrace.client.errors import CareTraceError, Exit, usage_error
+from caretrace.client.goods import submit_act
 from caretrace.client.http import Json, as_answer, from_hex, part_of
 from caretrace.client.lookup import ask, find_did, find_id, said_long_ago
 from caretrace.client.session import Session
@@ -356,7 +357,7 @@ def _look_up_pack(session: Session, pack: One, *, in_hand: bool = True) -> tuple
 def _look_up_lot(session: Session, pack: One, *, in_hand: bool) -> tuple[Answer, bytes | None]:
     """Do the same for a pack of which only the lot is known. The proof shows manufacturer, expiry and recall."""
     asked = {"guessed": isinstance(pack, GuessedPack), "in_hand": in_hand, "exp": pack.expiry}
-    fields = session.node.get("/v1/products/lot-verdict", Json, gtin=pack.gtin, lot=pack.lot, **asked)
+    fields = session.node.get(operations.LOT_VERDICT.path(), Json, gtin=pack.gtin, lot=pack.lot, **asked)
     told = as_answer(fields, answers.LotVerdict)
     proof = from_hex(told.proof)
     del fields["proof"]
@@ -898,10 +899,9 @@ def _act(session: Session, name: str, wish: Mapping[str, Any], holding: str = "h
         CareTraceError: the node or the ledger refused it, or it was not committed in time.
         ReceiptError: the node's proof is invalid.
     """
-    session.require_same_network()
     started = time.monotonic()
     given = {key: value for key, value in wish.items() if value is not None}
-    calls = session.node.post(f"/v1/products/acts/{name}", given, answers.SubmittedActs).calls
+    calls = submit_act(session, name, given)
     if not calls:
         return Answer({"noted": True}, "noted at this member only; the ledger and its count of packs are unchanged")
     *others, last = calls
@@ -1081,7 +1081,7 @@ def capture(session: Session, file: Path) -> Answer:
     """
     with file.open("rb") as content:
         size_bytes = file.stat().st_size
-        started = session.node.upload("/epcis/capture", content, size_bytes, CaptureStart).capture_id
+        started = session.node.upload(operations.CAPTURE.path(), content, size_bytes, CaptureStart).capture_id
     if not session.waits:
         return Answer({"capture": started}, started)
     job = _finished(session, started)
@@ -1109,7 +1109,7 @@ def _finished(session: Session, capture_id: str) -> CaptureJob:
     deadline, done = time.monotonic() + session.timeout_s, 0
     with Progress("captured", "events") as progress:
         while True:
-            job = session.node.get(f"/epcis/capture/{capture_id}", CaptureJob)
+            job = session.node.get(operations.CAPTURE_JOB.path(job=capture_id), CaptureJob)
             if not job.running:
                 return job
             progress.tell(job.done, job.total)
@@ -1137,7 +1137,7 @@ def events(session: Session, conditions: tuple[str, ...]) -> Answer:
     for name, _, value in pairs:
         # If a user adds the token of each page to the previous command, only the newest token counts.
         values[name] = [value] if name == "nextPageToken" else [*values.get(name, ()), value]
-    fields = session.node.get("/epcis/events", Json, **values)
+    fields = session.node.get(operations.EPCIS_EVENTS.path(), Json, **values)
     results = part_of(part_of(fields, "epcisBody", Json), "queryResults", Json)
     body = part_of(results, "resultsBody", Json)
     found = part_of(body, "eventList", list[Json])

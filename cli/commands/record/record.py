@@ -11,7 +11,6 @@ from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-from urllib.parse import quote
 
 import click
 import msgspec
@@ -39,16 +38,19 @@ from caretrace.client.wallet import Wallet
 from caretrace.client.writing import await_commit, commit_each
 from caretrace.keys.did import encode_did, is_did, parse_did
 from caretrace.keys.private_file import write_private
+from caretrace.operations.ledger import RECEIPT_FILE
 from caretrace.operations.operation import NoQuestion, OfPatient
 from caretrace.operations.record import (
     CORRECTION,
     CORRECTIONS,
     ERASURE,
     ERASURES,
+    FORGET_RECORD,
     MISFILED_RECORDS,
     MIXED_UP_RECORDS,
     RECORD,
     REFILE,
+    RELEASE_RECORD,
     REPAIR_MIXUPS,
     CorrectionsQuestion,
     MisfiledQuestion,
@@ -533,7 +535,7 @@ def release(session: Session, record_id: str, who: str | None) -> Answer:
     record, key = find_id(session, IdKind.RECORD, record_id), session.only_key(who)
     statement = release_preimage(session.genesis.chain_id, IdKind.RECORD.parse(record))
     signed = [key.signing_key, sign(session.open(key)["signing"], statement)]
-    fields = session.node.post_msgpack(f"/v1/records/{quote(record)}/release", signed, Json)
+    fields = session.node.post_msgpack(RELEASE_RECORD.path(record=record), signed, Json)
     return Answer(fields, facts(fields.items())).summarised(
         lambda: Summary(f"The patient can read {short(record)} now.")
     )
@@ -875,7 +877,7 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
     lines = [f"{version}  asked for; see: caretrace record erasure {version}" for version in asked]
     for version in versions if forget else ():
         signature = sign(secrets["signing"], forget_preimage(session.genesis.chain_id, IdKind.RECORD.parse(version)))
-        session.node.post_msgpack(f"/v1/records/{quote(version)}/forget", signature, Json)
+        session.node.post_msgpack(FORGET_RECORD.path(record=version), signature, Json)
         lines.append(f"{version}  forgotten; an import can add it again")
     said = [f"The erasure of {counted(len(asked), 'version')} is asked for."] if asked else []
     said += ["The record is forgotten: an import can add it again."] * forget
@@ -1003,7 +1005,7 @@ def _fetch_certificate(session: Session, record: bytes, shown: Erasure) -> bytes
         raise CareTraceError(
             "certificate.too_large", f"a certificate can have at most {RECEIPTS_MAX} receipts, not {len(wanted)}"
         )
-    receipts = tuple(session.node.get_bytes(f"/v1/transactions/{each}/receipt") for each in wanted)
+    receipts = tuple(session.node.get_bytes(RECEIPT_FILE.path(tx_id=each)) for each in wanted)
     state, _ = fetch_state_receipt(session, HOLDERS.key(record))
     data = encode(ErasureCertificate(CERTIFICATE_VERSION, record, state, receipts))
     verify_erasure(data, session.genesis, session.epochs)

@@ -22,6 +22,7 @@ from caretrace.client.http import Json, part_of
 from caretrace.client.lookup import find_did, find_id
 from caretrace.client.session import Session
 from caretrace.client.writing import await_commit
+from caretrace.operations.record import FILE_RECORDS, PAIR_RECORDS
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import REGISTERED_MAX, TAGS_MAX
 from cli.command import Answer, Verb
@@ -275,7 +276,7 @@ def _pairings(session: Session, resources: Sequence["Resource"], sending: _Sendi
     """Let the node see the whole file first: entries that lie side by side are different records."""
     body = msgspec.msgpack.encode([msgspec.Raw(each.packed_facts) for each in resources])
     query = {name: sending.query[name] for name in ("patient", "system")}
-    found = session.node.upload("/v1/record-pairings", BytesIO(body), len(body), Json, **query)
+    found = session.node.upload(PAIR_RECORDS.path(), BytesIO(body), len(body), Json, **query)
     # The command does not read them. It hands each one back with its entry.
     return _for_each(part_of(found, "pairings", list[Json]), resources)
 
@@ -307,14 +308,14 @@ def _send(session: Session, stated: list[dict[str, Any]], sending: _Sending) -> 
         body = msgspec.msgpack.encode(stated)
         query = sending.query | {"several": "true", "go_on": "true"}
         return _for_each(
-            session.node.upload("/v1/records", BytesIO(body), len(body), FiledRecords, **query).records, stated
+            session.node.upload(FILE_RECORDS.path(), BytesIO(body), len(body), FiledRecords, **query).records, stated
         )
     # A batch cannot hold such a large resource. So it has its own request, where a question is a refusal.
     query = {name: value or None for name, value in stated[0].items() if name not in ("content", "links", "pairing")}
     try:
         return [
             session.node.upload(
-                "/v1/records", BytesIO(content), len(content), FiledRecord, **sending.query, **query, once="true"
+                FILE_RECORDS.path(), BytesIO(content), len(content), FiledRecord, **sending.query, **query, once="true"
             )
         ]
     except CareTraceError as error:
@@ -969,7 +970,9 @@ def _described(person: dict[str, Any], names: PatientNames) -> str:
     name = next((each for each in _one_or_many(person.get("name")) if isinstance(each, dict)), {})
     words = [*map(str, _one_or_many(name.get("given"))), str(name.get("family", "")) or str(name.get("text", ""))]
     born = f"born {person['birthDate']}" if person.get("birthDate") else ""
-    numbers = " ".join(sorted({value for _, value in names.identifiers} | names.ids)[:_NUMBERS_SHOWN])
+    numbers = (" or " if is_brief() else " ").join(
+        sorted({value for _, value in names.identifiers} | names.ids)[:_NUMBERS_SHOWN]
+    )
     parts = (" ".join(word for word in words if word), born, f"number {numbers}" if numbers else "")
     return printable(", ".join(part for part in parts if part)) or "somebody without a name or number"
 

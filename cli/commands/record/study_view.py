@@ -7,7 +7,6 @@ from datetime import UTC, datetime
 from hashlib import sha256
 from pathlib import Path
 from typing import IO
-from urllib.parse import quote
 
 from caretrace.answers.access import StudyView
 from caretrace.client.errors import CareTraceError, Exit, hint_for
@@ -20,6 +19,7 @@ from caretrace.client.wallet import Key
 from caretrace.client.writing import await_commit
 from caretrace.keys.encryption import BlobError, decrypt_stream
 from caretrace.keys.private_file import write_private
+from caretrace.operations.access import STUDY_VIEW
 from caretrace.protocol.access import AccessPermitted, AccessServed
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_SINCE, Ticket
@@ -91,7 +91,7 @@ def _fetch_view(
     session: Session, secrets: Mapping[str, bytes], permitted: AccessPermitted, commitment: bytes
 ) -> tuple[Receipt, bytes]:
     """Have a holder serve a study's permit. Return the proof of that, and the view that the holder has signed."""
-    path = f"/v1/accesses/{quote(IdKind.ACCESS.id(permitted.access))}/view"
+    path = STUDY_VIEW.path(access=IdKind.ACCESS.id(permitted.access))
     try:
         handed = asked_again(lambda: session.node.post(path, {}, StudyView), session.timeout_s)
     except CareTraceError as error:

@@ -21,6 +21,7 @@ from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.http import Json, Node, as_answer, part_of
 from caretrace.keys.keyfile import load_key_file
 from caretrace.keys.private_file import write_private
+from caretrace.operations.node import STATUS
 from cli.commands.restore.ownership import give_home, other_owner
 from cli.commands.status import LOSSES
 from cli.passphrases import Passphrases
@@ -99,7 +100,7 @@ def recover(home: Home, begun: Begun, own: bytes | None, key: Path, of_key: byte
     with _running(home, own) as node:
         report = _run(home, ("vault", "verify", "--fetch"), {})
         time.sleep(_SETTLE_S)
-        status = node.get("/v1/status", Status)
+        status = node.get(STATUS.path(), Status)
     checked = as_answer(report, VaultReport)
     lost = {each.record: each.why for each in checked.damaged}
     for duty in status.duties or ():
@@ -167,7 +168,7 @@ def _running(home: Home, passphrase: bytes | None) -> Iterator[Node]:
         while process.poll() is None:
             status: Status | None = None
             with suppress(CareTraceError):
-                status = node.get("/v1/status", Status)
+                status = node.get(STATUS.path(), Status)
                 why = "; ".join(status.why_not or ())
             if status and _is_level(status):
                 yield node

@@ -11,6 +11,7 @@ import click
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.http import Json
 from caretrace.keys.certificates import CertificateError
+from caretrace.operations.node import STATUS
 from cli.command import Answer, Verb
 from cli.commands.doctor import Finding, dials, examine
 from cli.commands.setup.parts import Setup, set_address, set_audit, set_ehr, set_login
@@ -118,7 +119,7 @@ def _apply(run: Setup) -> Answer:
     else:
         node.restart(node.words())
     await_readiness(home, _START_S)
-    findings = [*_start_gateway(run), *examine(home, lambda: session_with(home).node.get("/v1/status", Json))]
+    findings = [*_start_gateway(run), *examine(home, lambda: session_with(home).node.get(STATUS.path(), Json))]
     is_well = all(each.state != "bad" for each in findings)
     found = "\n".join(
         f"{each.subject}: {each.detail}\n  try: {each.try_this}" for each in findings if each.state != "good"

@@ -17,7 +17,6 @@ from itertools import chain, groupby, islice
 from pathlib import Path
 from secrets import token_bytes
 from typing import TypeVar
-from urllib.parse import quote
 
 import msgspec
 
@@ -33,7 +32,7 @@ from caretrace.client.times import rfc3339
 from caretrace.client.wallet import Key
 from caretrace.client.writing import commit
 from caretrace.keys.private_file import write_private
-from caretrace.operations.study import STUDY, OneStudy
+from caretrace.operations.study import EXPORT_STEP, EXPORTING_HOSPITALS, STUDY, OneStudy
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_PAGE, EXPORT_SINCE, PLAIN_PLAN, CohortPulled, PullCohort
 from cli.command import Answer
@@ -67,15 +66,15 @@ class _Members:
         self._session, self._study = session, study
         self._sealing = secrets["sealing"]
         self._key_of = cache(partial(proven_service_key, session))
-        self._path = f"/v1/studies/{quote(study)}/export"
 
     def hospitals(self, *, is_new: bool) -> list[str]:
         """Return the hospitals that may have participants. For a new export, the node checks that enough take part."""
-        return self._session.node.get(self._path, ExportHospitals, count="true" if is_new else None).hospitals
+        path = EXPORTING_HOSPITALS.path(study=self._study)
+        return self._session.node.get(path, ExportHospitals, count="true" if is_new else None).hospitals
 
     def fetch(self, member: str, form: type[M], nonce: bytes, **place: object) -> bytes:
         question = {"member": member, "step": _STEPS[form], "nonce": nonce.hex(), **place}
-        ask = partial(self._session.node.post, self._path, question, SealedExportStep)
+        ask = partial(self._session.node.post, EXPORT_STEP.path(study=self._study), question, SealedExportStep)
         return from_hex(asked_again(ask, self._session.timeout_s).sealed)
 
     def open(self, member: str, sealed: bytes, form: type[M], nonce: bytes, place: int | str) -> M:

@@ -19,7 +19,7 @@ from caretrace.client.session import Session
 from caretrace.keys.keyfile import KeyFile, WrongPassphraseError, load_key_file, seal_anew
 from caretrace.keys.private_file import write_private
 from caretrace.operations.operation import NoQuestion
-from caretrace.operations.record import DISCARD_REFUSED, REFUSED_REGISTRATIONS, RETRY_REFUSED
+from caretrace.operations.record import DISCARD_REFUSED, REFUSED_REGISTRATIONS, RETRY_REFUSED, VERIFY_VAULT
 from cli.command import Answer, Noun
 from cli.home import as_owner, home_option, running_pid
 from cli.layout import facts, short, table
@@ -59,7 +59,7 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool) -> Answer:
     --fetch is interrupted, run the command again.
     """
     query = f"?backup={quote(str(backup.resolve()))}" if backup else ""
-    report = report_of(session.node, f"/v1/vault/verify{query}", "opened", "records")
+    report = report_of(session.node, VERIFY_VAULT.path() + query, "opened", "records")
     if "stopped" in report:
         raise CareTraceError("vault.unreachable", f"the vault cannot be used: {as_answer(report, StoppedJob).stopped}")
     found = as_answer(report, VaultReport)

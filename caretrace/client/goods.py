@@ -1,0 +1,42 @@
+"""Has a node act on its member's goods."""
+
+import time
+from dataclasses import dataclass
+
+from caretrace.answers.product import SubmittedAct, SubmittedActs
+from caretrace.client.errors import usage_error
+from caretrace.client.http import Json
+from caretrace.client.receipts import Receipt
+from caretrace.client.session import Session
+from caretrace.client.writing import await_commit
+from caretrace.operations.goods import ACT, FORMS, Form
+
+
+@dataclass(frozen=True)
+class GoodsAct:
+    """The receipts of an act's calls. ``holding`` is the id of its series, container or shipment.
+
+    An implant whose serial number is unknown is noted only at the node, and has no receipt.
+    """
+
+    receipts: tuple[Receipt, ...] = ()
+    holding: str | None = None
+    quarantine: str | None = None
+
+
+def submit_act(session: Session, name: str, wish: Form | Json) -> list[SubmittedAct]:
+    """Have the node sign and submit the calls of an act. The ledger may still refuse them."""
+    session.require_same_network()
+    return session.node.post(ACT.path(act=name), wish, SubmittedActs).calls
+
+
+def carry_out_act(session: Session, act: Form) -> GoodsAct:
+    """Submit an act, and verify the receipt of each of its calls."""
+    name = next((name for name, form in FORMS.items() if type(act) is form), None)
+    if name is None:
+        forms = ", ".join(each.__name__ for each in FORMS.values())
+        raise usage_error(f"act is a {type(act).__name__}", f"use one of caretrace.operations.goods: {forms}")
+    started = time.monotonic()
+    calls = submit_act(session, name, act)
+    receipts = tuple(await_commit(session, each.transaction, started) for each in calls)
+    return GoodsAct(receipts, calls[-1].holding, calls[-1].quarantine) if calls else GoodsAct()
