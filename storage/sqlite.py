@@ -101,6 +101,8 @@ class FileSchema:
 
     def _version(self, file: sqlite3.Connection, path: Path) -> int:
         version: int = file.execute("PRAGMA user_version").fetchone()[0]
+        if version < 0:
+            raise FileDamagedError(f"{path}: its schema version is negative")
         if version > len(self.migrations):
             raise FileTooNewError(
                 f"{path} was written by a newer release of CareTrace: it has schema version {version}, and this "

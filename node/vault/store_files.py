@@ -227,8 +227,11 @@ class StoreFiles:
             raise DatabaseDamagedError("the notes of the store are damaged")
         if own_commits < commits:
             raise StoreOutdatedError(f"{place.database} is older than its key file; {REPAIR}")
-        (last,) = self.reader.execute("SELECT max(slot) FROM items").fetchone()
-        if (last or 0) >= self.keys.slots or overwritten > self.keys.commits:
+        newest = self.reader.execute("SELECT rowid, slot FROM items ORDER BY rowid DESC LIMIT 1").fetchall()
+        last, slot = newest[0] if newest else (0, 0)
+        if slot != last:
+            raise DatabaseDamagedError("the definition of the store's table has changed")
+        if last >= self.keys.slots or overwritten > self.keys.commits:
             raise StoreOutdatedError(f"{place.key_file} is older than its database; {REPAIR}")
         if identity != self.keys.identity:
             raise DatabaseDamagedError(f"the key of the tags in {place.key_file} has changed")

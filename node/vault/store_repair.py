@@ -103,16 +103,17 @@ class _Salvage:
         self._failed_queries = 0
 
     def run(self) -> None:
-        self._copy(self._read("SELECT slot, tag, sealed FROM items NOT INDEXED"))
+        # Not by ``slot``: one changed letter in "INTEGER PRIMARY KEY" makes that an empty column.
+        self._copy(self._read("SELECT rowid, tag, sealed FROM items NOT INDEXED"))
         unreadable = self._copy_singly() if self._failed_queries else []
         # A row that is lost must read as damaged, not as absent: it may be an objection. The index has its tag.
         self._failed_queries = 0
-        indexed = self._read("SELECT slot, tag FROM items INDEXED BY by_tag ORDER BY tag")
+        indexed = self._read("SELECT rowid, tag FROM items INDEXED BY by_tag ORDER BY tag")
         self._keep_damaged((slot, tag, b"") for slot, tag in indexed if self._has_key(slot))
         self._keep_damaged(self._unopened)
         if self._failed_queries:
             self._keep_damaged((slot, random(TAG_BYTES), b"") for slot in unreadable)
-        dead = (row for row in self._read("SELECT slot FROM dead") if self._has_key(row[0]))
+        dead = (row for row in self._read("SELECT rowid FROM dead") if self._has_key(row[0]))
         self._new.executemany("INSERT OR IGNORE INTO dead VALUES (?)", dead)
         # The other notes are left out, so the node repeats its background work, and the next backup copies all rows.
         notes = dict(self._read("SELECT name, value FROM notes NOT INDEXED"))
@@ -137,7 +138,7 @@ class _Salvage:
         for slot in filter(self._has_key, self._slots):
             if not self._new.execute("SELECT 1 FROM items WHERE slot = ?", (slot,)).fetchall():
                 before = self._failed_queries
-                self._copy(self._read("SELECT slot, tag, sealed FROM items WHERE slot = ?", slot))
+                self._copy(self._read("SELECT rowid, tag, sealed FROM items WHERE rowid = ?", slot))
                 unreadable += [slot] * (self._failed_queries > before)
         return unreadable
 

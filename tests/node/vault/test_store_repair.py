@@ -98,6 +98,14 @@ def test_a_changed_bit_in_the_head_of_the_key_file_costs_no_row(store: Store, by
     assert {name: store.get(name) for name in ROWS} == ROWS
 
 
+@pytest.mark.parametrize("word", [b"INTEGER", b"PRIMARY"])
+def test_a_changed_letter_in_the_definition_of_the_table_costs_no_row(store: Store, word: bytes) -> None:
+    content = store.place.database.read_bytes()
+    flip(store.place.database, content.index(word, content.index(b"TABLE items")), 2)
+
+    assert {name: store.get(name) for name in ROWS} == ROWS
+
+
 def test_a_store_that_cannot_be_built_again_says_so_and_calls_nothing_absent(
     store: Store, monkeypatch: pytest.MonkeyPatch
 ) -> None:
