@@ -243,6 +243,7 @@ class NumberMoves:
                 asked = MoveWish(
                     numbers=wish.numbers, only=wish.only, records=wish.records, all=wish.all, dry_run=wish.dry_run
                 )
+                await self._services.registrar.keep_objections(() if wish.dry_run else wish.numbers)
                 try:
                     return await self._mover.move(asked, target, cause)
                 finally:

@@ -23,6 +23,8 @@ LABELS = frozenset({"R", "V", "VIP", "CEL", "EMP"})
 """HL7's security labels of a Patient: restricted, very restricted, VIP, celebrity and employee."""
 _ORDINARY_LABELS = frozenset({"N", "M", "L", "U"})
 _LABELLED, _DELIVERED, _FORGOTTEN = "label", "delivery", "forgotten"
+_MOVED_OBJECTION = "moved objection"
+_NO_PROTECTIONS = {_FORGOTTEN, _MOVED_OBJECTION}
 _FROM = " from "
 
 
@@ -66,7 +68,7 @@ class Protections:
 
     def policy_for(self, numbers: Iterable[str]) -> ProtectionPolicy:
         """Return what the hospital has decided for the patient with some numbers; ``open`` if nothing protects them."""
-        return self.policy if self.policy != "open" and self._reasons(numbers) - {_FORGOTTEN} else "open"
+        return self.policy if self.policy != "open" and self._reasons(numbers) - _NO_PROTECTIONS else "open"
 
     def was_forgotten(self, numbers: Iterable[str]) -> bool:
         """Tell whether a patient was ever forgotten. They may have returned since."""
@@ -76,9 +78,17 @@ class Protections:
         """Store that a patient was forgotten."""
         self.note(numbers, {_FORGOTTEN: True})
 
+    def has_moved_objection(self, numbers: Iterable[str]) -> bool:
+        """Tell whether one of some numbers has left a file to which its patient had objected."""
+        return _MOVED_OBJECTION in self._reasons(numbers)
+
+    async def note_moved_objection(self, number: str) -> None:
+        """Store that a number leaves a file to which its patient has objected."""
+        await self.learn([number], {_MOVED_OBJECTION: True})
+
     async def pass_on(self, old: str, new: str, origin: str) -> None:
         """Give a number the protections of another one. Those with an ``origin`` can be taken back."""
-        reasons = await in_thread(self._reasons, [old]) - {_FORGOTTEN}
+        reasons = await in_thread(self._reasons, [old]) - (_NO_PROTECTIONS if origin else {_FORGOTTEN})
         await self.learn(
             [new], {each.partition(_FROM)[0] + _FROM + origin if origin else each: True for each in reasons}
         )

@@ -110,6 +110,7 @@ class Objections:
         """Store them with the data keys, so that every backup has them."""
         self._digest = data_keys.digest
         self._rows = data_keys.rows("objection")
+        self._protections = Protections(data_keys)
 
     def find(self, numbers: Sequence[str]) -> Objection | None:
         """Return an objection of the patient with these numbers."""
@@ -117,8 +118,9 @@ class Objections:
         return next(found, None)
 
     def to_file(self, state: StateReader, did: bytes, numbers: Sequence[str]) -> Objection | None:
-        """Return the objection to a file with these numbers. Only a file that began without a key can have one."""
-        return self.find(numbers) if began_without_key(state, did) else None
+        """Return the objection to a file with these numbers. It began without a key, or replaces one that did."""
+        may_have_one = began_without_key(state, did) or self._protections.has_moved_objection(numbers)
+        return self.find(numbers) if may_have_one else None
 
     def add(self, objection: Objection) -> None:
         """Store an objection. If the number has one, the earlier one stays."""
@@ -240,8 +242,7 @@ class Registrar:
         async with self._changing:
             numbers = await in_thread(self._with_spellings, numbers, person)
             did = await in_thread(self._owner, numbers)
-            if did is None or began_without_key(self._context.state, did):
-                await in_thread(self._require_no_objection, numbers, did)
+            await in_thread(self._require_no_objection, numbers, did)
             if did is not None:
                 await self._link(did, numbers, person)
                 return PatientFile(did, is_new=False)
@@ -351,6 +352,13 @@ class Registrar:
             lambda: self.objections.to_file(state, did, self._numbers.numbers_of(did)) is not None
         )
 
+    async def keep_objections(self, moving: Sequence[str]) -> None:
+        """Let the objections under some numbers also close the file that is about to get them, with their records."""
+        for number in moving:
+            did = await in_thread(self._numbers.owner, number)
+            if did and await in_thread(self.objections.to_file, self._context.state, did, [number]):
+                await self.protections.note_moved_objection(number)
+
     async def is_closed(self, did: bytes) -> bool:
         """Tell whether a patient has closed this file, or one that they have linked with it."""
         state = self._context.state
@@ -409,7 +417,12 @@ class Registrar:
         return next(iter(owners), None)
 
     def _require_no_objection(self, numbers: Sequence[str], did: bytes | None) -> None:
-        if self.objections.find([*numbers, *(self._numbers.numbers_of(did) if did else ())]):
+        objections, state = self.objections, self._context.state
+        if (
+            objections.to_file(state, did, [*numbers, *self._numbers.numbers_of(did)])
+            if did
+            else objections.find(numbers)
+        ):
             raise RegistrationError(OBJECTED, "the patient has objected to a file without a key")
 
     def _require_possible(self, person: Demographics) -> None:
