@@ -11,7 +11,7 @@ import trio
 from caretrace.protocol.codec import Value, encode
 from caretrace.protocol.declaring import ARGUMENTS_BYTES_MAX, DECLARED, StateReader
 from caretrace.protocol.study import PORTION, AdmitToExport, Applicant, PullCohort
-from node.contracts.entries import CUSTODIANS, StudyEntry, present_name
+from node.contracts.entries import CUSTODIANS, StudyEntry, former_hospitals, present_name
 from node.contracts.signers import is_removed
 from node.contracts.study import (
     CHOICES,
@@ -57,8 +57,12 @@ def _listed(state: StateReader, study_id: bytes, start: int, end: int) -> Iterat
 
 
 def _custodians_of(state: StateReader, patient: bytes) -> set[str]:
-    """Return the members that have a patient's records, and their hospital, which knows their age and sex."""
-    names = {hospital_of(state, patient), *(present_name(name, state) for name in CUSTODIANS.get(state, patient))}
+    """Return the members that have a patient's records, and their hospital, which knows their age and sex.
+
+    A former hospital may have records only in its EHR, and then names that gap.
+    """
+    others = (*CUSTODIANS.get(state, patient), *former_hospitals(state, patient))
+    names = {hospital_of(state, patient), *(present_name(name, state) for name in others)}
     return {name for name in names if not is_removed(name, state)}
 
 
