@@ -62,6 +62,7 @@ from node.records.record_identity import (
     Pairing,
     alike,
     decide,
+    has_lasting_id,
     is_lookalike,
     is_unchanged,
     name_keys,
@@ -857,7 +858,7 @@ class Planner:
             decision = self._erased_earlier(delivery) or decision
         if decision.record in self._again and (decision.answer == "erased" or self._asks_about_erased(decision)):
             decision = self._added_again(known, facts, how, decision.record)
-        if decision.answer == "same" and self._is_lost(decision.record):
+        if (decision.answer == "same" and self._is_lost(decision.record)) or self._renews_lost(delivery, decision):
             decision = Decision("corrected", decision.record, _WAS_LOST)
         self._require_version(delivery, decision, place)
         if self._lost and decision == Decision("different", why=decision.why):
@@ -900,10 +901,22 @@ class Planner:
             if not delivery.how.is_new:
                 return Decision("ask", erased[0], "it may be a record that the patient has erased", tuple(erased))
         for version, first in firsts.items():
-            if first not in erased:
+            if first not in erased and not self._has_other_id(first, step):
                 del self._lost[version]
                 return Decision("corrected", first, _WAS_LOST)
         return None
+
+    def _renews_lost(self, delivery: Delivery, decision: Decision) -> bool:
+        """Tell whether a known record's newest version is lost, and the sender vouches that this content is current."""
+        is_current_repeat = bool(self._lost) and delivery.how.is_checked and decision.answer in REPEATING
+        return is_current_repeat and any(each in self._lost for each in self._file.ids(decision.record)[-1:])
+
+    def _has_other_id(self, record: str, step: Step) -> bool:
+        """Tell whether the versions that are left of a record show that it is another resource than a new one."""
+        document, new = self._file.document(record), self._keyed(step)
+        if document is None or not (has_lasting_id(new) and has_lasting_id(document.newest)):
+            return False
+        return document.newest.address.name != new.address.name
 
     def _how(self, delivery: Delivery, facts: Facts, pairing: Pairing, place: int) -> How:
         how = delivery.how
