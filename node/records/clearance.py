@@ -129,6 +129,10 @@ class RecordClearance:
         }
         return "" if "" in codes else IN_DOUBT if IN_DOUBT in codes else DENIED
 
+    def is_denied_in_doubt(self, treatment: Treatment) -> bool:
+        """Tell whether a denied record would open, unless it belongs to an excluded one that this member has lost."""
+        return self._denial(partial(treatment.covers, self.record)) == DAMAGED
+
     def for_copy(self, state: StateReader, member: str, time_s: int) -> str:
         """Decide whether a member may have a copy. The custodian always gets its own record back."""
         if acts_for(member, self.entry.custodian, state):
