@@ -79,7 +79,7 @@ def test_resumed_work_shows_its_total_and_the_time_left_at_its_present_pace() ->
 def test_only_a_terminal_gets_purposes_and_ids_of_patients_in_words(
     monkeypatch: pytest.MonkeyPatch, is_terminal: bool, purposes: str, number: str
 ) -> None:
-    monkeypatch.setattr(layout, "is_terminal", lambda: is_terminal)
+    monkeypatch.setattr(layout, "is_brief", lambda: is_terminal)
 
     assert click.unstyle(facts([("purposes", ["TREAT", "NEW"])])) == f"purposes  {purposes}"
     assert [*map(layout.number_words, ["|17", "urn:north|17"])] == [number, "urn:north|17"]

@@ -61,11 +61,12 @@ async def damage_file(s: Scene) -> None:
     """One bit changes at {s.at} while its node is stopped, and everybody asks"""
     site, files, name = s.town.sites[s.at], await _files_here(s), s.chance.choice(DAMAGED_FILES)
     name = name if (site.home.path / name).exists() else DAMAGED_FILES[0]
-    s.remarks.append(f"in {name}")
     await site.stop()
     content = bytearray((path := site.home.path / name).read_bytes())
     # Most of a file is free space.
-    content[s.chance.choice([place for place, byte in enumerate(content) if byte])] ^= 1 << s.chance.randrange(8)
+    place, bit = s.chance.choice([place for place, byte in enumerate(content) if byte]), s.chance.randrange(8)
+    s.remarks.append(f"bit {bit} of byte {place} in {name}")
+    content[place] ^= 1 << bit
     path.write_bytes(content)
     site.start()
     await s.town.network.settle()

@@ -118,7 +118,7 @@ async def search_by_fhir(town: Town, _world: World, answer: Answer) -> None:
     for did in sorted(person.files_at_east):
         for kind in KINDS:
             status, bundle = await town.fhir(f"{kind}?patient.identifier=urn:ietf:rfc:3986|{did}&_count=100")
-            answer.gaps += [Gap(kinds=[kind])] * (status not in (200, 403))
+            answer.gaps += [Gap(kinds=[kind])] * (status != 200 and _code_of(bundle) not in SILENT_REFUSALS)
             _note_bundle(answer, kind, bundle)
 
 
@@ -243,6 +243,10 @@ def _note_bundle(answer: Answer, kind: str, bundle: Json) -> None:
             if issue["code"] == "incomplete":
                 members = [each["member"] for each in _extensions_of(issue)] or [""]
                 answer.gaps += [Gap(hospital_of(each), [kind]) for each in members]
+
+
+def _code_of(outcome: Json) -> str:
+    return outcome["issue"][0]["details"]["coding"][0]["code"]
 
 
 def _extensions_of(element: Json) -> list[dict[str, str]]:
