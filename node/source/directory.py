@@ -1,6 +1,7 @@
 """Lets an emergency find a patient whom only the EHR knows. The search then registers them without a key."""
 
 import logging
+from collections.abc import Sequence
 from datetime import UTC, datetime
 
 import trio
@@ -66,7 +67,7 @@ class Directory:
     def _keep(self, person: EhrPerson) -> bool:
         """Store a name under its number, and tell whether the patient has one.
 
-        Nothing is stored if the hospital knows one of the numbers, or must not register the patient.
+        Nothing is stored if the hospital has a name for one of the numbers, or must not register the patient.
         """
         numbers, stated, registrar = person.numbers(self._system), demographics_of(person.resources), self._registrar
         # Each search reads the labels again, so the other members need not be told at once.
@@ -74,6 +75,10 @@ class Directory:
         is_closed = registrar.protections.policy_for(numbers) == "closed" or registrar.is_forgotten(numbers)
         if not numbers:
             log.warning("an emergency has missed a patient of the EHR who has no number of patient_number_system")
-        elif not (is_closed or registrar.objections.find(numbers) or any(map(self._names.by_number, numbers))):
+        elif not (is_closed or registrar.objections.find(numbers) or self._has_name(numbers)):
             self._names.state(numbers[0], stated)
         return bool(numbers)
+
+    def _has_name(self, numbers: Sequence[str]) -> bool:
+        """A file may have a number without a name: a typed name does not move with its number."""
+        return any(known and known.person.name for known in map(self._names.by_number, numbers))
