@@ -47,6 +47,7 @@ EMERGENCY_WAIT_S = 2.5
 """The hospital that searches waits 3 s for the answer."""
 _PERIOD_S = 300
 _SEEDS = b"CARETRACE/registration/1"
+_ADOPTED_SEEDS = b"keys of registrations by predecessors"
 _PENDING = b"registration of "
 _IN_PLACE_OF = b"file in place of "
 
@@ -191,12 +192,19 @@ class IdentityChecks:
         return [patient for patient, _ in self._rows.items()]
 
 
+def _seed_keys(data_keys: DataKeys) -> list[bytes]:
+    """Return the key from which this hospital derives its registrations, and then those of its predecessors."""
+    adopted = data_keys.find_known(_ADOPTED_SEEDS)
+    return [data_keys.derived_key(_SEEDS), *(msgspec.msgpack.decode(adopted, type=list[bytes]) if adopted else ())]
+
+
 def adopt_desk_notes(old: DataKeys, own: DataKeys, renamed: Callable[[str], str]) -> None:
     """Add a predecessor's objections, checks and marks. ``renamed`` returns what one of its numbers is called."""
     objections, old_checks, checks = Objections(own), IdentityChecks(old), IdentityChecks(own)
     for objection in Objections(old).all():
         objections.add(msgspec.structs.replace(objection, number=renamed(objection.number)))
     Protections(own).adopt(old, renamed)
+    own.keep_known(_ADOPTED_SEEDS, msgspec.msgpack.encode(sorted({*_seed_keys(own)[1:], *_seed_keys(old)})))
     for patient in old_checks.patients():
         for check in old_checks.of(patient):
             checks.add(patient, check)
@@ -444,15 +452,17 @@ class Registrar:
     def _derived_seed(self, numbers: Sequence[str], person: Demographics) -> bytes | None:
         """Return the key that a restored home computes again, so that it finds a file that is newer than its backup.
 
+        A successor finds its predecessors' files in the same way.
         Return None if that file has another number, or was claimed: the home may have lost that the claim was wrong.
         """
         number = next(each for each in numbers if not each.startswith("|"))
         given = plain_words(person.given)[:1]
         about = msgspec.json.encode((number.rpartition("|")[0], plain_number(number), person.birth_date, given))
-        seed = hmac.digest(self._data_keys.derived_key(_SEEDS), about, "sha256")
-        did, state = public_key_of(seed), self._context.state
-        is_free = PEOPLE.get(state, did) is None or (is_unclaimed(state, did) and not self._numbers.numbers_of(did))
-        return seed if is_free else None
+        seeds, state = [hmac.digest(key, about, "sha256") for key in _seed_keys(self._data_keys)], self._context.state
+        for seed in seeds:
+            if is_unclaimed(state, did := public_key_of(seed)) and not self._numbers.numbers_of(did):
+                return seed
+        return seeds[0] if PEOPLE.get(state, public_key_of(seeds[0])) is None else None
 
     async def _commit(self, seed: bytes, timeout_s: float) -> None:
         context, custodian, did = self._context, self._context.custodian, public_key_of(seed)

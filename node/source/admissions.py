@@ -142,7 +142,9 @@ class Admissions:
         await self._registrar.protections.learn(all_numbers, history.current(subject.protections, notice.event_s))
         history.rename(former_visit, visit)
         if notice.event in MERGES:
-            await self._merge(numbers[0], self._own(subject.merged, "MRG-1"), notice.event)
+            merged = self._own(subject.merged, "MRG-1")
+            await self._recover(merged, subject)
+            await self._merge(numbers[0], merged, notice.event)
         elif notice.event == UNLINK:
             await self._unlink(notice.subjects)
         else:
@@ -226,6 +228,12 @@ class Admissions:
         reasons = {each.reason for each in treatments if each}
         if self._settings.treatment_days and reasons and (reason == "inpatient" or reasons == {reason}):
             await self._commit(EndTreatment(patient), "treatment.not_found")
+
+    async def _recover(self, numbers: Sequence[str], subject: Subject) -> None:
+        """Find the files that a restoration has parted from some numbers. Once these are out of use, nothing would."""
+        for number in numbers:
+            if not (await self._owner([number]) or await in_thread(self._registrar.is_forgotten, [number])):
+                await self._registrar.recover(number, demographics_of([subject.resource]))
 
     async def _merge(self, number: str, merged: Sequence[str], event: str) -> None:
         """Give both numbers to the file that has one of them. Two files are joined only by a person."""
