@@ -67,6 +67,8 @@ class Answer:
     """When each hospital says that it last asked its EHR for a kind."""
     looks: set[Look] | None = None
     """A patient's list of who has looked."""
+    silent_logs: set[str] = field(default_factory=set)
+    """The hospitals of which that list says that they have not answered for their own logs."""
     is_withheld: bool = False
     """It says that records may be hidden from a guardian. That explains only the lack of labelled facts."""
     unproved: str = ""
@@ -177,6 +179,7 @@ class Judge:
         self.require(not answer.unproved, 3, "the proof", f"{person}'s export does not verify: {answer.unproved}")
         for (whose, look), fact in self._looks.items():
             is_hidden = answer.withholds(fact) or (person.is_child and not person.is_open(Asker.PATIENT, fact))
+            is_hidden |= look.record == MISFILED and fact.hospital in answer.silent_logs
             if whose is person and person.sees_looks_at(fact.hospital) and not (is_hidden or Gap() in answer.gaps):
                 lacks = f"{person}'s list does not show that {look.asker.value} got {fact} of {fact.hospital}"
                 self.require(look in answer.looks, 3, "the list", lacks)

@@ -65,7 +65,7 @@ async def list_looks(town: Town, _world: World, answer: Answer) -> None:
     for key in answer.about.keys.values():
         _, said = await _as_patient(town, f"audit patient {key.did} --looks", key)
         _note_gaps(answer, said)
-        answer.looks |= _looks_in(town, said)
+        _note_looks(town, answer, said)
 
 
 @way_out("the patient's export", Asker.PATIENT, share=0.1)
@@ -82,7 +82,7 @@ async def export_own_file(town: Town, _world: World, answer: Answer) -> None:
         records = json.loads((folder / "records.json").read_text())
         _note_files(town, answer, folder, records)
         answer.unproved += _why_unproved(folder)
-        answer.looks |= _looks_in(town, json.loads((folder / "looks.json").read_text()))
+        _note_looks(town, answer, json.loads((folder / "looks.json").read_text()))
 
 
 async def _as_patient(town: Town, line: str, key: Key, *, writes: bool = False) -> tuple[int, Json]:
@@ -285,10 +285,13 @@ def _read_by_library(town: Town, answer: Answer, key: Key, purpose: str | None, 
             _note_unread(town, answer, each.record, error.code)
 
 
-def _looks_in(town: Town, listed: Json) -> set[Look]:
+def _note_looks(town: Town, answer: Answer, listed: Json) -> None:
+    answer.silent_logs |= {
+        hospital_of(each["member"]) for each in listed.get("logs", ()) if each["state"] == "no-answer"
+    }
     entries = [each for row in listed.get("looks", ()) for each in row["entries"]]
     misfiled = (Look(_reader_of_other_file(each), MISFILED) for each in entries if each["action"] == "read-misfiled")
-    return {*misfiled, *(_look_in(town, each) for each in entries if each.get("served") or each.get("study"))}
+    answer.looks |= {*misfiled, *(_look_in(town, each) for each in entries if each.get("served") or each.get("study"))}
 
 
 def _reader_of_other_file(entry: Json) -> Asker:
