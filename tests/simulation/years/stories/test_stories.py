@@ -20,6 +20,9 @@ from tests.support.source_tree import ROOT
 
 pytestmark = pytest.mark.simulation
 
+ALWAYS_ASKING, ASKING_AT_THE_END = 15, 79
+"""Two seeds with Annie and Anna."""
+
 
 def replayed(options: str) -> str:
     """Do what ``scripts/replay_seed --story`` does. Only a new process can fix the order of sets."""
@@ -33,7 +36,7 @@ def replayed(options: str) -> str:
 
 
 def test_stories_keep_the_laws_and_each_law_has_something_to_decide() -> None:
-    assert "\n0 stories broke a law" in replayed("0 --count 3")
+    assert "\n0 stories broke a law" in replayed("0 --count 12")
 
 
 @pytest.mark.long
@@ -53,11 +56,34 @@ def test_the_shortcuts_change_nothing_that_the_laws_decide() -> None:
     assert (real.sentences, real.decisions) == (short.sentences, short.decisions)
 
 
-def short_story(events: str, *bugs: str, is_real: bool = False) -> Report:
-    """Let events happen at north, to Annie unless they name Anna. They draw allergies, and everybody asks."""
+def short_story(events: str, *bugs: str, is_real: bool = False, seed: int = ALWAYS_ASKING) -> Report:
+    """Let events happen at north, to Annie unless they name Anna. They draw allergies."""
     named = (each.partition(":") for each in events.split())
     with planted(bugs):
-        return live(15, [Step(event, person or "annie", "north", 1) for event, _, person in named], is_real=is_real)
+        return live(seed, [Step(event, person or "annie", "north", 1) for event, _, person in named], is_real=is_real)
+
+
+MEETINGS = {
+    "an objection outlasts a wrong claim": "declare_treatment object_to_file correct_wrong_claim admit",
+    "a study hears of a former hospital": "get_key change_hospital join_study",
+    "a moved number is found by name": "declare_treatment restore correct_wrong_claim bring_to_emergency_ward",
+    "an entry does not replace a lost one": "admit back_up label_entry restore add_entry correct_number get_key",
+}
+MEETINGS_WITH_READS = {
+    "a successor finds a restored file": "declare_treatment restore merge_hospital get_key",
+    "a new number finds a restored file": "declare_treatment restore correct_number get_key",
+    "a record in doubt is listed": "get_key exclude_record restore admit add_entry",
+}
+
+
+@pytest.mark.parametrize("name", MEETINGS | MEETINGS_WITH_READS)
+def test_the_laws_hold_where_features_meet(name: str) -> None:
+    seed = ASKING_AT_THE_END if name in MEETINGS else ALWAYS_ASKING
+    events = (MEETINGS | MEETINGS_WITH_READS)[name]
+
+    report = short_story(events, seed=seed)
+
+    assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
 
 
 def test_a_planted_fault_is_told_in_sentences() -> None:
