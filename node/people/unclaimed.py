@@ -364,7 +364,7 @@ class Registrar:
         """Let the objections under some numbers also close the file that is about to get them, with their records."""
         for number in moving:
             did = await in_thread(self._numbers.owner, number)
-            if did and await in_thread(self.objections.to_file, self._context.state, did, [number]):
+            if did is not None and await in_thread(self.objections.to_file, self._context.state, did, [number]):
                 await self.protections.note_moved_objection(number)
 
     async def is_closed(self, did: bytes) -> bool:

@@ -232,7 +232,7 @@ class Admissions:
     async def _recover(self, numbers: Sequence[str], subject: Subject) -> None:
         """Find the files that a restoration has parted from some numbers. Once these are out of use, nothing would."""
         for number in numbers:
-            if not (await self._owner([number]) or await in_thread(self._registrar.is_forgotten, [number])):
+            if await self._owner([number]) is None and not await in_thread(self._registrar.is_forgotten, [number]):
                 await self._registrar.recover(number, demographics_of([subject.resource]))
 
     async def _merge(self, number: str, merged: Sequence[str], event: str) -> None:
