@@ -14,6 +14,7 @@ from tests.support.operated_nodes import Operated, operated
 from tests.support.provisions import provision
 from tests.support.small_ledger import Actor
 from tests.support.supply import GTIN, LOT
+from tests.support.terminal import on_screen
 from tests.support.traders import SSCC
 
 PIA = Actor("pia")
@@ -218,3 +219,12 @@ def test_recalled_packs_that_join_a_lot_without_serial_numbers_stop_all_of_it(ne
     assert product(network, "north", "verify", *SCREWS, exit_code=6)["verdict"] == "recalled"
     assert refusal(network, "north", "dispense", *SCREWS, *PATIENT) == "product.recalled"
     assert product(network, "north", "lot", *SCREWS)["here"]["patients"] == [PATIENT[1]]
+
+
+def test_a_terminal_says_that_a_whole_commission_has_changed(network: Operated) -> None:
+    corrected = on_screen(network, f"product correct-lot --gtin {GTIN} --lot S-9 --new-lot S-8 --node north")
+    product(network, "north", "commission", *SCREWS, "--expiry", "2099-12-31", "--quantity", "3")
+    removed = on_screen(network, f"product uncommission --gtin {GTIN} --lot S-9 --node north")
+
+    assert corrected.startswith("✓ All packs of this commission now belong to lot S-8.")
+    assert removed.startswith("✓ All packs of this commission are removed.")
