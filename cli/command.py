@@ -22,7 +22,17 @@ import click
 
 from caretrace.client.errors import CareTraceError, Exit, lower_errors
 from caretrace.client.feedback import Feedback
-from cli.layout import VERBOSE, briefly, fitted, for_standard_error, is_brief, is_terminal, printable, terminal_width
+from cli.layout import (
+    VERBOSE,
+    briefly,
+    fitted,
+    for_standard_error,
+    is_brief,
+    is_terminal,
+    printable,
+    short,
+    terminal_width,
+)
 from cli.progress import Progress
 from cli.summary import Mark, Summary
 
@@ -30,6 +40,7 @@ from cli.summary import Mark, Summary
 
 
 _STANDARD_ERROR = 2
+_MAY_BE_PENDING = (Exit.UNREACHABLE, Exit.UNVERIFIED, Exit.NOT_COMMITTED, Exit.UNHEALTHY, Exit.INTERRUPTED)
 
 
 class CommandError(Exception):
@@ -41,11 +52,16 @@ class CommandError(Exception):
         self.error = error
         self.schema = schema
         self.as_json = as_json
+        self._is_brief = is_brief() and sys.stderr is not None and sys.stderr.isatty()
 
     def show(self) -> None:
         """Print the error on standard error, and with ``--json`` also as an object on standard output."""
         error = self.error
-        more = {"at": error.field, "try": error.hint, "transaction": error.transaction}
+        transaction = error.transaction
+        # A node resolves a short id only after the commit, so the id of a pending call stays whole.
+        if transaction and self._is_brief and error.exit_code not in _MAY_BE_PENDING:
+            transaction = short(transaction)
+        more = {"at": error.field, "try": error.hint, "transaction": transaction}
         lines = [
             f"caretrace: {error.code}: {error.message}",
             *(f"  {name}: {text}" for name, text in more.items() if text),

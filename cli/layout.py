@@ -23,7 +23,8 @@ _WHOLE_ID = re.compile(r"(?<![\w/.-])[a-z]-[a-z2-7]{52}(?![\w/-]|\.\w)")
 _TIME = re.compile(
     r"(?<![\w/.-])(?<!--since )\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d)(?![\w/-]|\.\w)"
 )
-_BEFORE_COMMAND = re.compile(r"(?:^ *|(?<=:) |(?<=\brun) )(?=(?:caretrace|kill|sh) [a-z$/](?![^']*(?:[,.] |\.$)))")
+_NO_MORE_WORDS = r"(?![^']*(?:[,.] |; (?!caretrace )|\.$))"
+_BEFORE_COMMAND = re.compile(r"(?:^ *|(?<=:) |(?<=\brun) )(?=(?:caretrace|kill|sh) [a-z$/]" + _NO_MORE_WORDS + ")")
 """Finds a command at the end of a line, but none that a sentence goes on after."""
 _SETTING = re.compile(r'\w+ = ["{\[]')
 _ID_SHOWN = 12
@@ -110,6 +111,21 @@ def in_local_time(moment: datetime) -> datetime:
 def purpose_words(code: str) -> str:
     """Return the name of a purpose of use if ``is_brief``, and else its code."""
     return PURPOSES.get(code, code) if is_brief() else code
+
+
+def refusal_words(code: str) -> str:
+    """Return what a refusal means if ``is_brief``, and else its code."""
+    if not is_brief():
+        return code
+    # Imported late: most answers have no refusal.
+    from caretrace.protocol.refusals import REFUSALS
+
+    return REFUSALS[code].words if code in REFUSALS else code
+
+
+def field_words(name: str) -> str:
+    """Write the name of a field, such as ``birth_date`` or ``transactionDate``, as words if ``is_brief``."""
+    return re.sub(r"_|(?<=[a-z])(?=[A-Z])", " ", name).lower() if is_brief() else name
 
 
 def number_words(number: str) -> str:

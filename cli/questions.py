@@ -7,7 +7,7 @@ from typing import TypeVar
 import click
 
 from caretrace.client.errors import CareTraceError, usage_error
-from cli.layout import for_standard_error, printable
+from cli.layout import fitted, for_standard_error, printable, terminal_width
 
 T = TypeVar("T")
 _LINE_MAX = 1 << 16
@@ -50,6 +50,12 @@ def ask_until_valid(question: str, option: str, read: Callable[[str], T], defaul
             if not sys.stdin.isatty():
                 raise
             say(f"  {error.message}")
+
+
+def confirm(question: str) -> bool:
+    """Ask once, with no as the default. A terminal gets the question wrapped, with room for the answer."""
+    room = terminal_width() if sys.stderr.isatty() else 0
+    return click.confirm(fitted(printable(question), room and max(room - len(" [y/N]: yes"), 1)), err=True)
 
 
 def agrees(question: str, option: str) -> bool:

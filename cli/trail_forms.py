@@ -21,8 +21,8 @@ from caretrace.client.trail_lines import NEWER
 from caretrace.client.wallet import Wallet
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from cli.command import Answer, wants_json
-from cli.layout import printable, purpose_words, short, table
-from cli.local_time import hospital_zone, time_cell, with_local_times, zone_title
+from cli.layout import is_brief, printable, purpose_words, refusal_words, short, table
+from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zone_title
 from cli.lookup import actor_of, whom_to_ask
 from cli.options import with_options
 from cli.summary import Summary
@@ -87,7 +87,7 @@ _COLUMNS: dict[str, Callable[[Session, ShownLine], object]] = {
     "ABOUT": lambda _, line: short(line.case or line.record),
     "CONSENT": lambda _, line: short(line.consent),
     "OUTCOME": lambda session, line: (
-        _delegation(session.wallet, line) or _agreement(session.wallet, line) or outcome(line)
+        _delegation(session.wallet, line) or _agreement(session, line) or outcome(line, hospital_zone(session))
     ),
     "TX": lambda _, line: short(line.transaction),
 }
@@ -214,20 +214,21 @@ def _delegation(wallet: Wallet, line: ShownLine) -> str:
     return f"{said}, attested by {' and '.join(dict.fromkeys(line.attested_by))}" if line.attested_by else said
 
 
-def _agreement(wallet: Wallet, line: ShownLine) -> str:
+def _agreement(session: Session, line: ShownLine) -> str:
     """Describe whose emergency a clinician agreed to, or who agreed to this emergency; empty for other lines."""
+    shown = session.wallet.shown
     if line.action == "vouch" and line.outcome == "ok":
-        return f"agreed to an emergency of {wallet.shown(str(line.practitioner))}"
-    return f"{wallet.shown(line.second)} agreed; {outcome(line)}" if line.second else ""
+        return f"agreed to an emergency of {shown(str(line.practitioner))}"
+    return f"{shown(line.second)} agreed; {outcome(line, hospital_zone(session))}" if line.second else ""
 
 
-def outcome(line: ShownLine) -> str:
-    """Return the result of a line's action, in words."""
+def outcome(line: ShownLine, zone: Zone = None) -> str:
+    """Return the result of a line's action, in words. If ``is_brief``, a time in it is in the ``zone`` of its table."""
     if line.newer and line.outcome == "ok":
         return NEWER
     if line.outcome != "ok":
         often = f" ({line.refused_so_far} so far; not all are shown)" if line.refused_so_far else ""
-        return f"refused: {line.code}{often}"
+        return f"refused: {refusal_words(line.code)}{often}"
     if line.repeats:
         return f"added again after the erasure of {short(line.repeats)}"
     if line.action == "read":
@@ -236,7 +237,8 @@ def outcome(line: ShownLine) -> str:
     if line.action == "declare-treatment":
         return f"may read from {str(line.start)[:10]} to {str(line.until)[:10]}"
     if line.review_by and not line.reviewed:
-        return f"review by {str(line.review_by)[:16].replace('T', ' ')} UTC"
+        in_utc = f"{str(line.review_by)[:16].replace('T', ' ')} UTC"
+        return f"review by {time_cell(line.review_by, zone)[:16] if is_brief() else in_utc}"
     if line.other_member and line.action in _OTHER_MEMBER:
         return f"{_OTHER_MEMBER[line.action]} {line.other_member}"
     if name_export(msgspec.to_builtins(line)).get("action") == EXPORT_ACTION:

@@ -18,6 +18,7 @@ from caretrace.protocol.codec import Value
 from caretrace.protocol.transaction import METHODS
 from cli.command import Answer
 from cli.layout import facts, short
+from cli.questions import confirm
 from cli.summary import Mark, Summary
 
 T = TypeVar("T")
@@ -111,5 +112,5 @@ def confirm_second(told: Json, question: str) -> None:
     click.echo(f"{facts(told.items())}\n", err=True)
     if not sys.stdin.isatty():
         raise usage_error("there is no terminal to ask for confirmation", "read it, then give --yes")
-    if not click.confirm(question, err=True):
+    if not confirm(question):
         raise CareTraceError("second.not_confirmed", "not confirmed; nothing was signed")

@@ -51,7 +51,7 @@ def status(session: Session) -> Answer:
     return Answer(fields, facts(fields.items())).said(
         f"The ledger of {node.network} is at block {head.height:,}.",
         when(head.time),
-        body=facts([("chain_id", node.chain_id), ("block_hash", head.hash)]),
+        body=facts([("chain id", node.chain_id), ("block hash", head.hash)]),
         mark=None,
     )
 

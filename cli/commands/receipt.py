@@ -34,12 +34,13 @@ from caretrace.protocol.receipt import (
 )
 from caretrace.protocol.study import SEALED_SINCE
 from cli.command import Answer, Noun, read_input
-from cli.layout import facts
+from cli.layout import facts, field_words, short
 from cli.lookup import find_evidence
 from cli.options import FILE, INPUT, any_case, reading
 from node.access_log.lines import LINE_PROOF, Line, LogMismatchError, check_line, entry_of, is_line_proof
 
 _PERSON, _NAME = "PERSON", "NAME"
+_ID_BYTES = 32
 # The state entries that have a receipt by name, and the parts of their keys (docs/reference/state.md).
 STATE_KEYS: dict[str, tuple[IdKind | str, ...]] = {
     "access": (IdKind.ACCESS,),
@@ -237,11 +238,21 @@ def _genesis_of(session: Session) -> bytes:
 
 def _verified(fields: dict[str, Any], note: str = "") -> Answer:
     """Answer with what a valid receipt proves. People need neither its raw bytes nor its size."""
-    left_out = ("valid", "file", "bytes", "value", "quorum", "epoch")
+    left_out = {"valid", "file", "bytes", "value", "fields", "quorum", "epoch"}
+    if fields.get("actor_name"):
+        left_out.add("actor")
     sentence = f"Wrote a valid receipt to {fields['file']}." if "file" in fields else "The receipt is valid."
-    shown = fields | ({"key": _key_words(bytes.fromhex(fields["key"]))} if "key" in fields else {})
-    body = facts((name, value) for name, value in shown.items() if name not in left_out)
+    shown = {name: _brief_value(name, value) for name, value in fields.items() if name not in left_out}
+    body = facts((field_words(name), value) for name, value in shown.items())
+    if fields.get("fields") is not None:
+        body += "\n\n--verbose shows the entry's fields."
     return Answer(fields, facts(fields.items()), note).said(f"{sentence} It proves:", body=body)
+
+
+def _brief_value(name: str, value: Any) -> object:
+    if name == "key":
+        return _key_words(bytes.fromhex(value))
+    return short(value) if name == "transaction" else value
 
 
 def _proven(proven: Proven) -> dict[str, Any]:
@@ -261,8 +272,15 @@ def _proven(proven: Proven) -> dict[str, Any]:
 
 
 def _key_words(key: bytes) -> str:
-    """Write a key of the state with the name of its table: ``member/north``."""
+    """Write a key of the state with the name of its table: ``member/north``. An id is written as commands take it."""
     parts = key.partition(b"/")
+    table, _, name = parts
+    # An exclusion is stored as a consent, and the key does not say which it is.
+    match STATE_KEYS.get(table.decode(errors="replace")):
+        case (IdKind() as kind,) if len(name) == _ID_BYTES and kind is not IdKind.CONSENT:
+            return f"{table.decode()} {kind.id(name)}"
+        case (IdKind.CONSENT,) if len(name) == _ID_BYTES:
+            return f"consent {IdKind.CONSENT.id(name)} or exclusion {IdKind.EXCLUSION.id(name)}"
     return "".join(each.decode() if each.isascii() and each.decode().isprintable() else each.hex() for each in parts)
 
 

@@ -19,7 +19,7 @@ from caretrace.operations.node import BLOCKS, STATUS, BlocksQuestion
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.command import Answer, Verb, safe_text, show, text_of, wants_json
-from cli.layout import facts, is_terminal, table
+from cli.layout import facts, field_words, is_terminal, table
 from cli.options import reading
 from cli.session import home_of_node
 from cli.summary import Mark, Summary, ago, counted, listed, marked, when
@@ -97,7 +97,9 @@ def _summary(session: Session, found: Status, fields: Json) -> Summary:
         f"protocol {upgrade.version} from {when(upgrade.at)}" if upgrade else "",
         _last_backup(session),
     ]
-    rest = facts((name, value) for name, value in fields.items() if name not in _SUMMARISED and value != [])
+    rest = facts(
+        (field_words(name), value) for name, value in fields.items() if name not in _SUMMARISED and value != []
+    )
     sentence = f"{found.name} is {'ready' if found.ready else 'not ready'}. {_votes(found)}"
     return Summary(sentence, details, "\n\n".join(filter(None, ("\n".join(lines), rest))), mark)
 

@@ -89,9 +89,11 @@ def test_a_trail_and_the_list_of_requests_stay_tables(network: Operated) -> None
     assert re.match(r"Found \d+ lines of the trail, the oldest first.\n\nTIME \(\w+\) +WHO +WHAT +TX\n", trail)
     assert re.match(r"Found 1 request to read.\n\nLAST \(\w+\) +WHO +WHAT CAME OF IT +ID\n", accesses)
     for listed in (trail.split("\n\n")[1], accesses):
-        assert all(each in listed for each in ("ben, south", "laboratory", record[:12], "TREAT", "consent.denied"))
+        assert all(each in listed for each in ("ben, south", "laboratory", record[:12], "treatment", "consents"))
+        assert not re.search(r"TREAT|consent\.denied", listed)
         assert max(map(len, listed.splitlines())) <= 80
     assert "Who looked" in trail
+    assert "refused: consent.denied" in network.run("audit", "patient", "pia", "--node", "north").stdout
 
 
 def test_status_says_first_whether_the_node_is_ready(network: Operated) -> None:

@@ -24,7 +24,7 @@ from caretrace.operations.access import ACCESSES, LOGIN_PROOF, PERMIT, AccessesQ
 from caretrace.operations.emergency import EMERGENCY, OneEmergency
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Noun
-from cli.layout import facts, purpose_words, short, table
+from cli.layout import facts, purpose_words, refusal_words, short, table
 from cli.local_time import hospital_zone, time_cell, zone_title
 from cli.lookup import actor_of, whom_to_ask
 from cli.options import any_case, concerned, reading, signing
@@ -173,7 +173,7 @@ def _access_words(each: AccessLine) -> str:
     state = each.state
     if state == "denied":
         calls = {"serve": "serving ", "emergency": "emergency ", "vouch": "agreement ", "review": "review "}
-        return f"{calls.get(each.action, '')}denied: {each.code}"
+        return f"{calls.get(each.action, '')}denied: {refusal_words(str(each.code))}"
     if each.unreachable_since:
         return f"{state}: {each.custodian} is unreachable since {each.unreachable_since}"
     said = {

@@ -30,12 +30,12 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from caretrace.protocol.transaction import METHODS
 from cli.command import Answer, Noun
-from cli.layout import is_brief, short, table, to_the_second
+from cli.layout import short, table, to_the_second
 from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zone_title
 from cli.lookup import actor
 from cli.options import any_case, concerned, reading
 from cli.own_log import AccessHistory, answer_list, show_list, show_repeats
-from cli.summary import Mark, counted, when
+from cli.summary import Mark, Summary, counted, when
 from cli.times import SINCE, UP_TO
 from cli.trail_forms import (
     NAMED,
@@ -563,7 +563,10 @@ def disclosures(
     if form == "csv":
         return Answer(fields, as_csv(rows, _DISCLOSURE_FIELDS), note)
     sentence = f"Found {counted(sum(each.count for each in listed), 'disclosure')} since {when(since)}."
-    return Answer(fields, _disclosures_table(listed, zone, is_whole=is_whole), note).listing(listed, sentence)
+    shown = Answer(fields, _disclosures_table(listed, zone, is_whole=is_whole), note)
+    if is_whole and listed:
+        return shown.summarised(lambda: Summary(sentence, body=_by_exemption(listed, zone), mark=None))
+    return shown.listing(listed, sentence)
 
 
 def _six_years_ago() -> int:
@@ -664,18 +667,27 @@ def _folded_disclosures(listed: list[_Disclosure]) -> Iterator[_Disclosure]:
         yield msgspec.structs.replace(first, what=what, count=len(whole), last=whole[-1].date)
 
 
+def _by_exemption(listed: list[_Disclosure], zone: Zone) -> str:
+    """Write one table for each exemption, after that of the disclosures which the rule requires."""
+    headings = {"": "The rule requires these:"} | {why: f"Exempt by {rule}" for why, rule in _EXEMPTIONS.items()}
+    groups = {heading: [each for each in listed if (each.excluded or "") == why] for why, heading in headings.items()}
+    return "\n\n".join(
+        f"{heading}\n{_disclosures_table(group, zone, is_whole=False)}" for heading, group in groups.items() if group
+    )
+
+
 def _disclosures_table(listed: list[_Disclosure], zone: Zone, *, is_whole: bool) -> str:
     columns = [f"DATE ({zone_title(zone)})", "RECIPIENT", "NODE ADDRESS", "WHAT", "PURPOSE", "TIMES", "LAST", "TX"]
     rows = [
         [
             *(time_cell(each.date, zone)[:10], each.recipient, each.address, each.what, each.purpose),
             *(each.count, time_cell(each.last, zone)[:10], short(each.transaction)),
-            *([_EXEMPTIONS.get(each.excluded or "", "none" if is_brief() else "listed")] if is_whole else []),
+            *([_EXEMPTIONS.get(each.excluded or "", "listed")] if is_whole else []),
         ]
         for each in listed
     ]
     return table(
-        [*columns, *(["EXEMPTION" if is_brief() else "WHY LEFT OUT"] if is_whole else [])],
+        [*columns, *(["WHY LEFT OUT"] if is_whole else [])],
         rows,
         "no disclosures that the rule requires",
         minor=("NODE ADDRESS", "TX", "LAST"),

@@ -12,6 +12,8 @@ from cli.layout import facts, table
 from cli.options import reading
 from cli.summary import Mark, counted
 
+_SEALS_SINCE = 3
+
 
 @click.command("verify-log", cls=Verb, example="caretrace audit verify-log --node north")
 @reading
@@ -35,6 +37,8 @@ def verify_log(session: Session) -> Answer:
     empty = "No change was found." if found.seals else "Nothing was checked: seals need protocol version 3."
     text = f"{facts(shown.items())}\n\n{table(['SEAL', 'WHAT DIFFERS'], rows, empty)}"
     sentence = f"The log differs from {counted(len(changed), 'seal')}." if changed else empty
+    if not found.seals and session.status.protocol.version >= _SEALS_SINCE:
+        sentence = "Nothing was checked: the log has no seal yet. The node seals new lines each hour."
     mark = Mark.BAD if changed else Mark.GOOD if found.seals and not lost else Mark.WARNING
     return Answer(report, text, exit_code=Exit.UNVERIFIED if changed else Exit.OK).said(
         sentence, body=text if changed else facts(shown.items()), mark=mark

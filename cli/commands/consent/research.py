@@ -33,7 +33,7 @@ from cli.commands.study.study import (
     signer_option,
     ward_of,
 )
-from cli.commands.study.terms import duo_options, duo_term, mondo_term
+from cli.commands.study.terms import duo_options, duo_term, duo_words, mondo_term
 from cli.layout import facts, printable, table
 from cli.options import OnePerson, any_case, concerned, restricting, signing, writing
 from cli.sealed_research import (
@@ -110,9 +110,12 @@ def set_rule(
         done = _set_sealed(session, key, rule)
     else:
         done = write(session, key, "consent.set_research_rule", SetResearchRule(rule), _followed)
-    kind, records = ", ".join((permission, *diseases, *modifiers)), f"{listed(rule.categories)} records".strip()
+    kind, records = (
+        "; ".join((duo_words(rule.permission), *rule.diseases, *map(duo_words, rule.modifiers))),
+        f"{listed(rule.categories)} records".strip(),
+    )
     limits = ", within limits" if members or researchers or studies or until_s else ""
-    sentence = f"{key.name} permits research ({kind}) with their {records}{limits}."
+    sentence = f"{key.name} permits research with their {records}{limits}: {kind}."
     return reworded(done, lambda: sentence, keeps_fields=True)
 
 
@@ -231,9 +234,9 @@ def show_rule(session: Session, who: str) -> Answer:
 
 def _terms(session: Session, rule: answers.ResearchRule) -> str:
     terms = {
-        "permits": rule.permission,
+        "permits": duo_words(rule.permission or ""),
         "diseases": rule.diseases,
-        "conditions": rule.modifiers,
+        "conditions": "; ".join(map(duo_words, rule.modifiers or ())),
         "categories": rule.categories,
         "members": rule.members,
         "researchers": [*map(session.wallet.shown, rule.researchers or ())],

@@ -89,7 +89,7 @@ from cli.commands.members.calls import (
 )
 from cli.founding.spoken_words import card_words
 from cli.home import appoint, as_owner, home_option, listening_at, load_card, load_genesis, move_card, running_pid
-from cli.layout import briefly, facts, is_brief, printable, short, table
+from cli.layout import briefly, facts, for_standard_error, is_brief, short, table
 from cli.lookup import find_evidence
 from cli.options import FILE, FOLDER, INPUT, allow_fewer, any_case, passphrase, reading, signing, writing
 from cli.passphrases import Passphrases
@@ -926,7 +926,7 @@ def sign(path: Path, key_file: Path | None, yes: bool, passphrases: Passphrases)
 
 
 def _confirm_signing(file: OfficerFile) -> None:
-    click.echo(f"{printable(file.text())}\n", err=True)
+    click.echo(f"{for_standard_error(file.text())}\n", err=True)
     if not sys.stdin.isatty():
         raise usage_error("there is no terminal to ask for confirmation", "read it, then give --yes")
     if not click.confirm("Sign this?", err=True):

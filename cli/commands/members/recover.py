@@ -43,7 +43,7 @@ from cli.command import Answer, Noun, read_input
 from cli.commands.members.calls import officers_of
 from cli.founding.draft import tolerance
 from cli.home import Card, as_owner, home_option, load_appointed, load_card, load_genesis, note_appointed, running_pid
-from cli.layout import table
+from cli.layout import for_standard_error, table
 from cli.options import FILE, FOLDER, allow_fewer, any_case, passphrase, reading
 from cli.passphrases import Passphrases
 from cli.session import home_of
@@ -336,7 +336,7 @@ def sign(
         raise CareTraceError("recovery.signed_another", detail, exit_code=Exit.REFUSED, hint=hint)
     standing = _standing_of(place)
     if standing is not None and (warning := warnings_of(standing, file.reopening)):
-        click.echo(warning, err=True)
+        click.echo(for_standard_error(warning), err=True)
     if not yes:
         _confirm(file)
     seed = passphrases.open(key.file, key.name)["organisation"]
@@ -354,7 +354,7 @@ def sign(
 def _confirm(file: ReopeningFile) -> None:
     if not sys.stdin.isatty():
         raise usage_error("there is no terminal to ask for confirmation", "read it, then give --yes")
-    click.echo(f"{file.words()}\n", err=True)
+    click.echo(f"{for_standard_error(file.words())}\n", err=True)
     wanted = file.genesis.body.name
     if click.prompt(f"Type the network's name ({wanted}) to sign", err=True) != wanted:
         raise CareTraceError("recovery.not_confirmed", "the name is different; nothing was signed")

@@ -72,7 +72,7 @@ def close_file(session: Session, who: str | None, patient: str | None, yes: bool
             f"the linked file {session.wallet.shown(other)} is closed too; to erase it, repeat this with its key"
         )
     return Answer(fields, facts((fields | {"erasures": f"{len(erased)} asked for"}).items()), "\n".join(notes)).said(
-        f"The file is closed, and the erasure of {counted(len(erased), 'record')} is asked for.", short(exclusion)
+        f"Closed the file, and requested the erasure of {counted(len(erased), 'record')}.", short(exclusion)
     )
 
 

@@ -79,7 +79,12 @@ def unfreeze(session: Session, patient: str, reason: str) -> Answer:
 
 def _change(session: Session, patient: str, reason: str, *, is_frozen: bool) -> Answer:
     wish = FreezeChange(find_file(session, patient).patient, reason, is_frozen, user_name())
-    return _freezes(ask(session, CHANGE_FREEZE, wish)[0], "the file is not frozen")
+    found, _ = ask(session, CHANGE_FREEZE, wish)
+    if is_frozen:
+        sentence = f"Froze the file of {patient}."
+    else:
+        sentence = f"The file of {patient} is not frozen by this hospital now."
+    return _freezes(found, "the file is not frozen", sentence)
 
 
 @click.command("freezes", cls=Verb, example="caretrace patient freezes --node north")
@@ -89,7 +94,8 @@ def freezes(session: Session) -> Answer:
     return _freezes(ask(session, FREEZES, NoQuestion())[0], "no file is frozen")
 
 
-def _freezes(found: Freezes, if_none: str) -> Answer:
+def _freezes(found: Freezes, if_none: str, change: str = "") -> Answer:
+    """List freezes. ``change`` is the sentence of a command that has changed one."""
     rows = [
         [e.patient, e.time, e.member, printable(e.by or "-"), printable(e.reason or "-"), " ".join(e.not_told) or "-"]
         for e in found.freezes
@@ -99,7 +105,7 @@ def _freezes(found: Freezes, if_none: str) -> Answer:
     brief = table([*heads[1:], heads[0]], [[*rest, file] for file, *rest in rows], "")
     files = {each.patient for each in found.freezes}
     sentence = f"{counted(len(files), 'file is', 'files are')} frozen." if rows else f"{if_none.capitalize()}."
-    return shown.said(sentence, body=brief, mark=None)
+    return shown.said(change or sentence, body=brief, mark=Mark.GOOD if change else None)
 
 
 @click.command("other-files", cls=Verb, example="caretrace patient other-files 4712 --node south")

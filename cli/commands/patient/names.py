@@ -38,6 +38,7 @@ from caretrace.operations.patient_names import (
     TypedName,
 )
 from caretrace.protocol.ids import IdKind
+from cli import questions
 from cli.command import Answer, Verb, wants_json
 from cli.layout import facts, number_words, printable, table
 from cli.local_time import hospital_zone, local_time
@@ -100,9 +101,14 @@ def name(
             error.hint = "check who the patient is; if it is the same person, add --confirm"
         raise
     about = {"birth_date": found.birth_date, "address": found.address, "number": found.number, "patient": found.patient}
-    return Answer(stored, facts([("name", found.name), *about.items()])).summarised(
-        lambda: Summary(f"This node knows the patient as {found.name or found.number}.", body=facts(about.items()))
-    )
+
+    def summary() -> Summary:
+        patient = found.patient and session.wallet.shown(found.patient)
+        brief = {"born": found.birth_date, "address": found.address, "number": found.number, "patient": patient}
+        body = facts((title, value or None) for title, value in brief.items())
+        return Summary(f"This node knows the patient as {found.name or found.number}.", body=body)
+
+    return Answer(stored, facts([("name", found.name), *about.items()])).summarised(summary)
 
 
 @click.command(
@@ -174,7 +180,7 @@ def _lasting(done: ForgottenName | ForgottenIds, fields: Json) -> str:
 
 def _forget_with_log(session: Session, wish: NameToForget, *, is_confirmed: bool) -> Answer:
     question = "Remove this patient from the access log? Nobody can undo this"
-    if not is_confirmed and not (sys.stdin.isatty() and click.confirm(question, err=True)):
+    if not is_confirmed and not (sys.stdin.isatty() and questions.confirm(question)):
         raise CareTraceError("log.not_confirmed", "not confirmed; nothing was changed", hint="in a script, add --yes")
     try:
         done, fields = ask(session, FORGET_NAME, wish)
@@ -328,7 +334,7 @@ def _confirm_patient(who: str, bundle: FilePatient, doubt: str, *, may_ask: bool
     # A program that reads the output would never see the question.
     is_seen = may_ask and sys.stdin.isatty() and sys.stderr.isatty() and not wants_json()
     but = f", but {doubt}" if doubt else ""
-    if is_seen and click.confirm(f"The file is about {bundle.person}{but}. Is this {who}?", err=True):
+    if is_seen and questions.confirm(f"The file is about {bundle.person}{but}. Is this {who}?"):
         return True
     if not doubt and not is_seen:
         return False

@@ -46,7 +46,7 @@ from cli.commands.product.packs import (
     one_pack,
     packs,
 )
-from cli.layout import facts, is_terminal, short, table
+from cli.layout import facts, field_words, is_terminal, short, table
 from cli.options import FILE, any_case, reading, writing
 from cli.progress import Progress
 from cli.summary import Mark, Summary, counted, when
@@ -142,12 +142,15 @@ def stock(session: Session) -> Answer:
         for each in found.lots
     ]
     boxes = [[each.sscc, each.packs, each.containers] for each in found.containers]
-    text = table(["GTIN", "LOT", "EXPIRY", "RECALLED", "PACKS"], lots, "no packs")
-    text += f"\n\n{table(['CONTAINER', 'PACKS', 'CONTAINERS'], boxes, 'no closed containers')}"
+    packs = table(["GTIN", "LOT", "EXPIRY", "RECALLED", "PACKS"], lots, "")
+    closed = table(["CONTAINER", "PACKS", "CONTAINERS"], boxes, "")
+    text = f"{packs or 'no packs'}\n\n{closed or 'no closed containers'}"
     recalled = sum(each.packs if each.recalled else each.recalled_packs for each in found.lots)
     held = f"{counted(sum(each.packs for each in found.lots), 'pack')} of {counted(len(found.lots), 'lot')}"
-    sentence = f"The stock has {held}." + f" Recalled: {recalled:,}." * bool(recalled)
-    return Answer(fields, text).summarised(lambda: Summary(sentence, body=text, mark=Mark.BAD if recalled else None))
+    sentence = f"The stock has {held}." if lots or boxes else "The stock is empty."
+    sentence += f" Recalled: {recalled:,}." * bool(recalled)
+    body = "\n\n".join(filter(None, (packs, closed)))
+    return Answer(fields, text).said(sentence, body=body, mark=Mark.BAD if recalled else None)
 
 
 @product.command("shipments", example="caretrace product shipments --node wholesaler")
@@ -183,12 +186,15 @@ def show_lot(session: Session, gtin: str, lot: str) -> Answer:
     return Answer(fields, facts(fields.items())).summarised(lambda: _lot_summary(session, found))
 
 
+_AT_CONTAINER = {"packed": "into", "unpacked": "from", "dispensed": "from"}
+
+
 def _step_words(step: answers.PackStep) -> str:
     parts = {
         "by": step.member,
         "from": step.from_,
         "to": step.to,
-        "with container": step.sscc,
+        f"{_AT_CONTAINER.get(step.action, 'with')} container": step.sscc,
         "under": ", ".join(step.documents or ()),
     }
     words = " ".join([step.action, *(f"{word} {value}" for word, value in parts.items() if value)])
@@ -285,8 +291,12 @@ def rights(session: Session) -> Answer:
     found, fields = ask(session, operations.RIGHTS, NoQuestion())
     rows = [[each.prefix, each.member] for each in found.prefixes]
     overseers = ", ".join(found.regulators) or "nobody"
-    return Answer(fields, f"{table(['PREFIX', 'MEMBER'], rows, 'no prefixes')}\n\nregulators: {overseers}").headed(
-        f"The members have assigned {counted(len(rows), 'company prefix', 'company prefixes')}."
+    prefixes, regulators = table(["PREFIX", "MEMBER"], rows, ""), f"regulators: {overseers}"
+    return Answer(fields, f"{prefixes or 'no prefixes'}\n\n{regulators}").said(
+        f"The members have assigned {counted(len(rows), 'company prefix', 'company prefixes')}.",
+        regulators,
+        body=prefixes,
+        mark=None,
     )
 
 
@@ -1049,7 +1059,7 @@ def _statement_text(information: Json, transfers: list[answers.PackStep]) -> str
     return "\n".join(
         (
             "TRANSACTION INFORMATION",
-            facts((name, value) for name, value in information.items() if value != {}),
+            facts((field_words(name), value) for name, value in information.items() if value != {}),
             "\nTRANSACTION HISTORY",
             table(["TIME", "FROM", "TO", "DOCUMENTS"], rows, "never changed hands"),
             f"\nTRANSACTION STATEMENT\n{_GS1_STATEMENT['legalNotice']}",

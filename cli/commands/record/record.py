@@ -92,6 +92,7 @@ from cli.layout import facts, for_a_file, in_local_time, is_brief, printable, sh
 from cli.lookup import actor, whom_to_ask
 from cli.options import FILE, INPUT, concerned, deciding, reading, signing, writing
 from cli.progress import Progress
+from cli.questions import confirm
 from cli.summary import Mark, Summary, counted, listed, size, when
 from cli.times import CLINICAL_DATE, END
 from cli.writing import answer, write
@@ -879,7 +880,7 @@ def erase(session: Session, record_id: str, only: bool, who: str | None, yes: bo
         signature = sign(secrets["signing"], forget_preimage(session.genesis.chain_id, IdKind.RECORD.parse(version)))
         session.node.post_msgpack(FORGET_RECORD.path(record=version), signature, Json)
         lines.append(f"{version}  forgotten; an import can add it again")
-    said = [f"The erasure of {counted(len(asked), 'version')} is asked for."] if asked else []
+    said = [f"Requested the erasure of {counted(len(asked), 'version')}."] if asked else []
     said += ["The record is forgotten: an import can add it again."] * forget
     return Answer({"records": rows, "status": "ok", "forgotten": versions if forget else []}, "\n".join(lines)).said(
         " ".join(said), *(f"see: caretrace record erasure {short(each)}" for each in asked)
@@ -899,7 +900,7 @@ def _confirm_erasure(record: str, known: Record, versions: int) -> None:
     told = {"record": record, "category": known.category, "year": known.year, "custodian": known.custodian}
     with for_a_file():  # With the whole id, because the user has typed only its beginning.
         click.echo(f"{facts((told | {'versions to erase': versions}).items())}\n", err=True)
-    if not click.confirm("Erase it permanently? Nobody can undo this", err=True):
+    if not confirm("Erase it permanently? Nobody can undo this"):
         raise CareTraceError("record.not_confirmed", "not confirmed; nothing was erased")
 
 

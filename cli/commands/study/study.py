@@ -65,7 +65,7 @@ from caretrace.protocol.study import (
     approval_digest,
 )
 from cli.command import Answer, Noun
-from cli.commands.study.terms import duo_options, duo_term, mondo_term
+from cli.commands.study.terms import duo_options, duo_term, duo_words, mondo_term
 from cli.layout import facts, short, table
 from cli.options import FILE, OnePerson, concerned, reading, restricting, signing, writing
 from cli.sealed_research import (
@@ -404,9 +404,12 @@ def show(session: Session, study_id: str) -> Answer:
     return shown.summarised(lambda: _summary(session, found))
 
 
+_DATES = {"shifted": "shifted dates", "year": "years instead of dates", "exact": "exact dates"}
+
+
 def _plan_words(plan: StudyPlan) -> str:
     criteria = "; and ".join(" or ".join(terms) for terms in plan.include)
-    words = f"records {'WITH' if plan.names else 'without'} names, dates: {plan.dates}"
+    words = f"records {'WITH' if plan.names else 'without'} names, and with {_DATES.get(plan.dates, plan.dates)}"
     return f"{words}, of patients with {criteria}" if criteria else words
 
 
@@ -451,7 +454,7 @@ def enrolled(session: Session, study_id: str, who: str | None) -> Answer:
         verb = "takes" if part.takes_part else "does not take"
         about = {
             "since": part.time,
-            "the rule permits": part.reason and part.reason.permission,
+            "the rule permits": part.reason and duo_words(part.reason.permission),
             "ended": part.ended,
             "because": part.ending,
         }
@@ -493,8 +496,9 @@ def boards(session: Session) -> Answer:
     """List the ethics boards."""
     found, fields = ask(session, ETHICS_BOARDS, NoQuestion())
     rows = [[session.wallet.shown(did)] for did in found.ethics_boards]
-    return Answer(fields, table(["ETHICS BOARD"], rows, "there are none")).listing(
-        rows, f"The network has {counted(len(rows), 'ethics board')}."
+    text = table(["ETHICS BOARD"], rows, "")
+    return Answer(fields, text or "there are none").said(
+        f"The network has {counted(len(rows), 'ethics board')}.", body=text, mark=None
     )
 
 

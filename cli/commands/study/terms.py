@@ -52,6 +52,12 @@ def duo_term(text: str) -> str:
     return code
 
 
+def duo_words(term: str) -> str:
+    """Return what a DUO term means. It begins with its code, as in ``DUO:0000006 HMB``; an unknown one stays."""
+    known = TERMS.get(term.partition(" ")[0])
+    return known[1] if known else term
+
+
 def mondo_term(text: str) -> str:
     """Check the form of a MONDO term.
 

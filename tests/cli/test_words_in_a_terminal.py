@@ -1,0 +1,154 @@
+"""A terminal shows words in place of codes, hashes and names of fields. Pipes keep those."""
+
+import re
+from pathlib import Path
+from unittest.mock import Mock
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from caretrace.client.errors import CareTraceError, Exit
+from cli import command, layout, questions
+from cli.command import CommandError
+from cli.commands.audit import verify_log
+from cli.trail_forms import outcome
+from tests.support.operated_nodes import Operated, operated
+from tests.support.terminal import on_screen
+
+TRANSACTION = "5f3a" * 16
+
+
+@pytest.fixture
+def _terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in (layout, command, questions):
+        monkeypatch.setattr(module, "sys", Mock())
+    monkeypatch.setattr(layout, "os", Mock(get_terminal_size=lambda _: Mock(columns=80)))
+
+
+def words(screen: str) -> str:
+    return " ".join(screen.split())
+
+
+@pytest.mark.usefixtures("_terminal")
+@pytest.mark.parametrize(
+    ("exit_code", "digits"), [(Exit.REFUSED, 12), (Exit.NOT_COMMITTED, 64), (Exit.UNREACHABLE, 64)]
+)
+def test_an_error_shortens_the_id_of_a_call_unless_it_may_be_pending(
+    exit_code: Exit, digits: int, capsys: pytest.CaptureFixture[str]
+) -> None:
+    CommandError(CareTraceError("a.b", "words", exit_code=exit_code, transaction=TRANSACTION)).show()
+
+    assert capsys.readouterr().err.splitlines()[-1] == f"  transaction: {TRANSACTION[:digits]}"
+
+
+def test_an_error_in_a_pipe_has_the_whole_id(capsys: pytest.CaptureFixture[str]) -> None:
+    CommandError(CareTraceError("a.b", "words", exit_code=Exit.REFUSED, transaction=TRANSACTION)).show()
+
+    assert TRANSACTION in capsys.readouterr().err
+
+
+@pytest.mark.usefixtures("_terminal")
+def test_a_long_question_leaves_room_for_its_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("click.confirm", asked := Mock())
+    question = "The file is about Ives Dummett, born 1961-06-03, number 6D367230. Is this pia?"
+
+    questions.confirm(question)
+
+    assert words(asked.call_args.args[0]) == question
+    assert max(map(len, f"{asked.call_args.args[0]} [y/N]: yes".splitlines())) <= 80
+
+
+@pytest.mark.usefixtures("_terminal")
+def test_a_review_is_due_in_the_zone_of_its_table_and_an_unknown_refusal_keeps_its_code() -> None:
+    line = Mock(newer=(), outcome="ok", repeats=None, review_by="2026-12-31T23:22:00Z", reviewed=None)
+
+    assert outcome(line, ZoneInfo("Europe/Berlin")) == "review by 2027-01-01 00:22"
+    assert layout.refusal_words("of.a_newer_node") == "of.a_newer_node"
+
+
+@pytest.mark.usefixtures("_terminal")
+def test_names_of_fields_become_words_only_in_a_terminal() -> None:
+    assert [*map(layout.field_words, ("actor_name", "transactionDate"))] == ["actor name", "transaction date"]
+    with layout.for_a_file():
+        assert layout.field_words("actor_name") == "actor_name"
+
+
+def test_a_hint_that_goes_on_after_a_semicolon_is_wrapped_like_a_sentence() -> None:
+    both = "caretrace stop --home north; caretrace start --home north"
+
+    assert layout.fitted(f"Restart it: {both}", 40) == f"Restart it:\n  {both}"
+    assert layout.fitted("the keys: caretrace key list; else restore them", 40).startswith("the keys: caretrace key")
+
+
+def test_a_receipt_names_its_subject_by_a_short_id(shared: Operated) -> None:
+    grant = shared.ask("consent", "grant", "--patient", "pia", "--to", "ben", "--purpose", "TREAT", "--node", "north")
+    out = f"--out {shared.folder}/a.receipt --node north"
+
+    entry = on_screen(shared, f"receipt state consent {grant['consent']} {out}")
+    call = on_screen(shared, f"receipt get {grant['transaction']} {out}")
+
+    assert f"consent {grant['consent'][:12]} " in entry
+    assert f"transaction {grant['transaction'][:12]} " in words(call)
+    assert not re.search("[0-9a-f]{64}", entry + call)
+    assert "TREAT" in on_screen(shared, f"receipt state consent {grant['consent']} {out} --verbose")
+
+
+def test_a_research_rule_is_said_in_words(shared: Operated) -> None:
+    made = on_screen(shared, "consent research set --patient pia --permission HMB --modifier NPU --node north")
+    shown = on_screen(shared, "consent research show --patient pia --node north")
+
+    for screen in (made, shown):
+        assert "health or medical or biomedical research" in words(screen)
+        assert "not for profit" in words(screen)
+        assert not re.search("HMB|DUO", screen)
+
+
+def test_all_disclosures_name_each_exemption_once(network: Operated) -> None:
+    network.ask("consent", "grant", "--patient", "pia", "--to", "ben", "--purpose", "TREAT", "--node", "north")
+    for name in ("first", "second"):
+        (file := network.folder / name).write_text(name)
+        added = network.ask("record", "add", str(file), "--patient", "pia", "--category", "note", "--node", "north")
+        network.ask(*f"record get {added['record']} --purpose TREAT --as ben --out {file}.read --node south".split())
+
+    screen = on_screen(network, "audit disclosures pia --all --node north")
+
+    assert screen.startswith("Found 2 disclosures")
+    assert (screen.count("Exempt by 164.528(a)(1)(i)"), screen.count("ben, south")) == (1, 2)
+    assert "WHY LEFT OUT" in network.run("audit", "disclosures", "pia", "--all", "--node", "north").stdout
+
+
+@pytest.mark.parametrize(
+    ("line", "whole"),
+    [
+        ("product stock", "The stock is empty."),
+        ("product rights", "The members have assigned 0 company prefixes. regulators: nobody"),
+        ("study boards", "The network has 0 ethics boards."),
+    ],
+)
+def test_an_empty_list_says_so_once(shared: Operated, line: str, whole: str) -> None:
+    assert words(on_screen(shared, f"{line} --node north")) == whole
+
+
+@pytest.mark.parametrize(("version", "reason"), [(2, "seals need protocol version 3"), (3, "the log has no seal yet")])
+def test_a_log_without_seals_names_the_true_reason(
+    version: int, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    report = {"ok": True, "seals": 0, "lines": 0, "forgotten": 0, "changed": [], "lost_seals": []}
+    monkeypatch.setattr(verify_log, "report_of", lambda *_: report)
+
+    with operated(tmp_path, version=version) as network:
+        assert reason in words(on_screen(network, "audit verify-log --node north"))
+
+
+def test_a_freeze_and_its_end_say_what_they_have_done(tmp_path: Path) -> None:
+    with operated(tmp_path, version=4) as network:
+        network.ask("key", "new", "pia", "--no-passphrase")
+        network.ask("patient", "register", "--as", "pia", "--node", "north")
+        named = on_screen(network, "patient name urn:x|7 --family Roth --born 9.2.1961 --patient pia --node north")
+        frozen, ended = (
+            on_screen(network, f"patient {verb} 7 --reason doubt --node north") for verb in ("freeze", "unfreeze")
+        )
+
+    assert words(named).endswith("born 1961-02-09 number urn:x|7 patient pia")
+    assert frozen.startswith("✓ Froze the file of 7.")
+    assert ended.startswith("✓ The file of 7 is not frozen by this hospital now.")
