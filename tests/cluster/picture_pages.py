@@ -89,7 +89,7 @@ def as_staff(browser: Browser, doors: dict[str, str], packs: dict[str, str]) -> 
     take(browser, "case", 1100, 645)
     browser.open(doors["desk"])
     add_person(browser, "Una Meyer", "9.2.1951", "4712")
-    take(browser, "desk", 1366, 640)
+    take(browser, "desk", 1366, 625)
     browser.open(doors["pharmacist"])
     browser.write("#scan", packs["genuine"] + ENTER)
     browser.see("main", "Genuine")
