@@ -61,6 +61,7 @@ from node.people.patient_names import (
     SearchError,
     SearchNote,
     is_clinician,
+    plain_number,
 )
 from node.people.protections import marks_of_delivery
 from node.records.filing import require_same_person
@@ -213,6 +214,7 @@ class NumberMoves:
     @route(operations.NUMBER_HISTORY.name, reveals=Reveals.IDENTITY)
     async def trace(self, number: Number) -> NumberHistory:
         """Whose number this is, and how it was moved between patients."""
+        number = await in_thread(self._whole_number, number)
         owner, moves = await self._mover.owner(number), await in_thread(self._numbers.moves, number)
         shown = [
             NumberMove(
@@ -240,14 +242,33 @@ class NumberMoves:
         async with self._moving:
             with custody_problems():
                 cause = cause_of(self._services, request, wish.by, wish.reason)
+                numbers = await in_thread(lambda: tuple(map(self._whole_number, wish.numbers)))
                 asked = MoveWish(
-                    numbers=wish.numbers, only=wish.only, records=wish.records, all=wish.all, dry_run=wish.dry_run
+                    numbers=numbers, only=wish.only, records=wish.records, all=wish.all, dry_run=wish.dry_run
                 )
-                await self._services.registrar.keep_objections(() if wish.dry_run else wish.numbers)
+                await self._services.registrar.keep_objections(() if wish.dry_run else numbers)
                 try:
                     return await self._mover.move(asked, target, cause)
                 finally:
                     self._services.patient_search.on_move(target)
+
+    def _whole_number(self, typed: str) -> str:
+        """Add the system to a number, as the desk does. An unknown number stays as it was typed.
+
+        Raises:
+            ProblemError: it fits several numbers.
+        """
+        if "|" in typed or self._numbers.owner(typed):
+            return typed
+        names, value = self._services.patient_search.names, one_line(typed)
+        known = {each for patient in names.by_typed_number(value) for each in patient.numbers}
+        # The id of a Patient resource has no system, and often repeats the hospital's number.
+        fitting = [each for each in known if not each.startswith("|") and plain_number(each) == plain_number(value)]
+        if len(fitting) > 1:
+            detail, hint = f"{value} fits {len(fitting)} numbers", "write the number as SYSTEM|VALUE"
+            raise ProblemError(400, "request.invalid", detail, field="number", hint=hint)
+        whole = names.whole_number(value)
+        return whole if self._numbers.owner(whole) else typed
 
 
 # --- Names ------------------------------------------------------------------------------------------------------------

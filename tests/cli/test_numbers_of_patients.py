@@ -291,3 +291,20 @@ def test_a_name_from_an_import_is_found_corrected_and_forgotten(desk: Desk) -> N
     assert found("Eva Lind", "--born", "1960-04-01") == []
     # Two searches, and both attempts to name her: their answers show what the hospital knew.
     assert len(desk.ask("patient", "searches", "--number", number)["searches"]) == 4
+
+
+def test_a_number_needs_no_system_unless_it_fits_two(desk: Desk) -> None:
+    nora, una, number = desk.register("nora"), desk.register("una"), f"{desk.system}|0815-X"
+    named = ("--family", "Roth", "--born", "1961-02-09", "--patient")
+    move = ("patient", "move-number", "815x", "--reason", "typo", "--to")
+    desk.ask("patient", "name", number, *named, nora)
+
+    moved, shown = desk.ask(*move, una), desk.ask("patient", "show-number", "815x")
+
+    assert (moved["numbers"], shown["number"], shown["patient"]) == ([number], number, una)
+    assert desk.ask("patient", "show-number", "816x", exit_code=1)["error"]["code"] == "patient.unknown"
+    for owner in (una, nora):
+        desk.ask("patient", "name", f"urn:other:{owner[-8:]}|815X", *named, owner)
+        for command in ((*move, nora), ("patient", "show-number", "815x")):
+            assert " fits " in desk.network.run(*command, "--node", "north").stderr
+    assert desk.ask("patient", "show-number", number)["patient"] == una

@@ -355,7 +355,7 @@ def _number_to_confirm(bundle: FilePatient) -> str:
     example="caretrace patient move-number 'urn:oid:2.999.1|4711' --to pia --reason typo --dry-run --node north\n"
     "caretrace patient move-number 'urn:oid:2.999.1|4711' --to pia --reason typo --node north",
 )
-@click.argument("numbers", metavar="SYSTEM|NUMBER...", nargs=-1, required=True)
+@click.argument("numbers", metavar="NUMBER...", nargs=-1, required=True)
 @click.option("--to", "who", metavar="PATIENT", required=True, help="The right patient: name or DID.")
 @click.option("--reason", required=True, help="Why the link was wrong. The hospital's node keeps it.")
 @click.option("--by", metavar="NAME", help="Who has decided it.  [your account]")
@@ -381,6 +381,8 @@ def move_number(
 
     Each record is added to the right patient with its categories, dates and labels, and withdrawn from the wrong one.
     A record is undecided, and stays, if the node cannot tell by which number it came. You can repeat the command.
+
+    Write SYSTEM|NUMBER if the number is not the hospital's own, or if several systems have it.
     """
     wish = NumbersToMove(
         numbers=numbers,
@@ -439,10 +441,13 @@ def _possible_files(session: Session, patient: str) -> list[str]:
 
 
 @click.command("show-number", cls=Verb, example="caretrace patient show-number 'urn:oid:2.999.1|4711' --node north")
-@click.argument("number", metavar="SYSTEM|NUMBER")
+@click.argument("number", metavar="NUMBER")
 @reading
 def show_number(session: Session, number: str) -> Answer:
-    """Show whose number this is, and who has moved it and why."""
+    """Show whose number this is, and who has moved it and why.
+
+    Write SYSTEM|NUMBER if the number is not the hospital's own, or if several systems have it.
+    """
     trace, fields = ask(session, NUMBER_HISTORY, OneNumber(number))
     rows = [[each.time, each.from_, each.to, each.by, each.reason] for each in trace.moves]
     moves = table(["TIME", "FROM", "TO", "BY", "REASON"], rows, "it was never moved")
