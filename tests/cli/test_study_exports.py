@@ -22,6 +22,7 @@ from tests.support.cohorts import rule
 from tests.support.operated_nodes import operated
 from tests.support.provisions import provision
 from tests.support.studies import LOINC, NAMED_RECORD, Studies, concept, diagnosis, result
+from tests.support.terminal import on_screen
 
 HOSPITALS = ("north", "south", "east")
 HOUR_MS = 3600 * 1000
@@ -466,6 +467,7 @@ def test_rows_keep_panels_coded_results_medicines_and_mapped_codes_and_the_rest_
         "records with an unknown status or modifier": 1,
         "records without a code of a known system": 1,
     }
+    assert on_screen(own.network, f"study export {own.study} --out {own.out} --as ren --node south").startswith("!")
 
     (tmp_path / "map.csv").write_text("code,loinc\nNIT,5802-5\n")
     assert own.export(exit_code=1)["code"] == "study.loinc_map"

@@ -203,11 +203,12 @@ def export(session: Session, key: Key, study: str, out: Path, *, only_withdrawal
                 raise
     shown = ("study", "permitting", "patients", "records", "withdrawn_now")
     left_out = [f"Left out: {count} {reason}." for reason, count in fields["left_out"].items()]
-    note = "\n".join([*_gap_words(fields.get("incomplete", [])), *left_out, NOTICE])
+    gaps = [*_gap_words(fields.get("incomplete", [])), *left_out]
+    note = "\n".join([*gaps, NOTICE])
     sentence = f"{out} has {counted(fields['records'], 'record')} of {counted(fields['patients'], 'patient')}."
     details = short(study), f"permitting: {fields['permitting']}", f"withdrawn now: {fields['withdrawn_now']}"
     return Answer(fields | {"folder": str(out)}, facts((name, fields[name]) for name in shown), note).said(
-        sentence, *details, mark=Mark.WARNING if fields.get("incomplete") else Mark.GOOD
+        sentence, *details, mark=Mark.WARNING if gaps else Mark.GOOD
     )
 
 
