@@ -34,12 +34,16 @@ def verify_log(session: Session) -> Answer:
         "seals lost, such as by a restore": [f"{first} to {last}" for first, last in lost] or None,
     }
     rows = [[each.seal, each.why] for each in changed]
-    empty = "No change was found." if found.seals else "Nothing was checked: seals need protocol version 3."
+    empty = "No change was found." if found.seals else f"Nothing was checked: {_why_unsealed(session)}"
     text = f"{facts(shown.items())}\n\n{table(['SEAL', 'WHAT DIFFERS'], rows, empty)}"
     sentence = f"The log differs from {counted(len(changed), 'seal')}." if changed else empty
-    if not found.seals and session.status.protocol.version >= _SEALS_SINCE:
-        sentence = "Nothing was checked: the log has no seal yet. The node seals new lines each hour."
     mark = Mark.BAD if changed else Mark.GOOD if found.seals and not lost else Mark.WARNING
     return Answer(report, text, exit_code=Exit.UNVERIFIED if changed else Exit.OK).said(
         sentence, body=text if changed else facts(shown.items()), mark=mark
     )
+
+
+def _why_unsealed(session: Session) -> str:
+    if session.status.protocol.version < _SEALS_SINCE:
+        return f"seals need protocol version {_SEALS_SINCE}."
+    return "the log has no seal yet. The node seals new lines each hour."
