@@ -33,7 +33,7 @@ from caretrace.protocol.receipt import ReceiptError
 from caretrace.protocol.refusals import WITHHELD
 from caretrace.protocol.study import EXPORT_ACTION
 from cli.command import Answer, Verb
-from cli.layout import facts, for_a_file, printable
+from cli.layout import facts, for_a_file, is_brief, printable
 from cli.options import signing
 from cli.own_log import AccessHistory, answer_list, fetch_repeats, own_query
 from cli.progress import Progress
@@ -314,22 +314,30 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
         "looks": looks,
     }
     words = "the missing records cannot be fetched; records.json says why"
-    notes = ["the same command fetches what is missing" if is_later else words] if missing else []
+    erased = sum(record["why"].startswith("record.erased:") for record in missing)
+    # The summary explains erased records, so a terminal needs no note on them.
+    is_explained = is_brief() and erased == len(missing)
+    notes = ["the same command fetches what is missing" if is_later else words] if missing and not is_explained else []
     failures = {"this hospital's repeated openings are missing": failure, "a hospital's log is not checked": unchecked}
     notes += [f"{what}: {error}" for what, error in failures.items() if error and error.code != WITHHELD]
     notes += [_WITHHELD_WORDS] * file.is_withheld + [*map(printable, notes_on(gaps))]
     is_forged = any(error and error.code == LogMismatchError.code for error in failures.values())
     code = Exit.UNVERIFIED if is_forged else Exit.UNREACHABLE if is_later else Exit.OK
     shown = fields | {"trail_complete": "proved" if trail.is_complete else "not proved; verify_export.py says why"}
-    trail_words = f"{counted(len(trail.lines), 'line')} of the trail", f"complete: {shown['trail_complete']}"
     fields |= fields_of(gaps, [], is_withheld=file.is_withheld)
     return Answer(fields, facts(shown.items()), "\n".join(notes), exit_code=code).said(
         f"Wrote the patient's file to {out}.",
-        f"records: {fields['records']}",
-        f"missing: {len(missing)}" if missing else "",
-        *trail_words,
+        counted(len(records) - len(missing), "record"),
+        f"without {erased:,} that the patient asked to erase" if erased else "",
+        f"{len(missing) - erased:,} could not be fetched" if len(missing) > erased else "",
+        _trail_words(trail),
         mark=Mark.WARNING if notes else Mark.GOOD,
     )
+
+
+def _trail_words(trail: VerifiedTrail) -> str:
+    proof = "is proved complete" if trail.is_complete else "is not proved complete; verify_export.py says why"
+    return f"the trail ({counted(len(trail.lines), 'line')}) {proof}"
 
 
 def _write_repeats(file: ExportedFile) -> tuple[int | None, CareTraceError | None]:
