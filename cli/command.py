@@ -32,6 +32,7 @@ from cli.layout import (
     printable,
     short,
     terminal_width,
+    with_short_ids,
 )
 from cli.progress import Progress
 from cli.summary import Mark, Summary
@@ -57,13 +58,13 @@ class CommandError(Exception):
     def show(self) -> None:
         """Print the error on standard error, and with ``--json`` also as an object on standard output."""
         error = self.error
-        transaction = error.transaction
+        message, transaction = error.message, error.transaction
         # A node resolves a short id only after the commit, so the id of a pending call stays whole.
-        if transaction and self._is_brief and error.exit_code not in _MAY_BE_PENDING:
-            transaction = short(transaction)
+        if self._is_brief and error.exit_code not in _MAY_BE_PENDING:
+            message, transaction = with_short_ids(message), transaction and short(transaction)
         more = {"at": error.field, "try": error.hint, "transaction": transaction}
         lines = [
-            f"caretrace: {error.code}: {error.message}",
+            f"caretrace: {error.code}: {message}",
             *(f"  {name}: {text}" for name, text in more.items() if text),
         ]
         # If this cannot be written, there is nowhere else to report it.

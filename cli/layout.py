@@ -128,9 +128,20 @@ def field_words(name: str) -> str:
     return re.sub(r"_|(?<=[a-z])(?=[A-Z])", " ", name).lower() if is_brief() else name
 
 
+def code_words(code: str) -> str:
+    """Write an action or a status, such as ``add-record``, as words if ``is_brief``."""
+    return code.replace("-", " ") if is_brief() else code
+
+
 def number_words(number: str) -> str:
     """Return a patient's number. If ``is_brief``, the id of a Patient resource is written as people type it."""
     return f"Patient/{number[1:]}" if is_brief() and number.startswith("|") else number
+
+
+def with_short_ids(text: str) -> str:
+    """Shorten the ids in a text, unless two of them would then look the same."""
+    ids = set(_WHOLE_ID.findall(text))
+    return _WHOLE_ID.sub(lambda found: short(found[0]), text) if len(set(map(short, ids))) == len(ids) else text
 
 
 def briefly(text: str, form: str = "%Y-%m-%d %H:%M:%S %Z", name: str = "") -> str:

@@ -21,7 +21,7 @@ from caretrace.client.trail_lines import NEWER
 from caretrace.client.wallet import Wallet
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from cli.command import Answer, wants_json
-from cli.layout import is_brief, printable, purpose_words, refusal_words, short, table
+from cli.layout import code_words, is_brief, printable, purpose_words, refusal_words, short, table
 from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zone_title
 from cli.lookup import actor_of, whom_to_ask
 from cli.options import with_options
@@ -75,11 +75,11 @@ _OTHER_MEMBER = {
 _FORMULA = ("=", "+", "-", "@", "\n", "\uff1d", "\uff0b", "\uff0d", "\uff20")
 _NUMBER = re.compile(r"[0-9][0-9.,:/eE+-]*")
 _COLUMNS: dict[str, Callable[[Session, ShownLine], object]] = {
-    "WHAT": lambda _, line: line.finding,
+    "WHAT": lambda _, line: code_words(line.finding or ""),
     "TIME": lambda session, line: time_cell(line.time, hospital_zone(session)),
     "ACTOR": lambda session, line: actor_of(session.wallet, line),
     "MEMBER": lambda _, line: line.hospital or line.member,
-    "ACTION": lambda _, line: line.action,
+    "ACTION": lambda _, line: code_words(line.action),
     "PATIENT": lambda session, line: line.patient and session.wallet.shown(line.patient),
     "RECORD": lambda _, line: short(line.record),
     "CATEGORY": lambda _, line: line.category,

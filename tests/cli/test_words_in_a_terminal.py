@@ -16,6 +16,7 @@ from tests.support.operated_nodes import Operated, operated
 from tests.support.terminal import on_screen
 
 TRANSACTION = "5f3a" * 16
+STUDY = "s-" + "a" * 52
 
 
 @pytest.fixture
@@ -41,10 +42,28 @@ def test_an_error_shortens_the_id_of_a_call_unless_it_may_be_pending(
     assert capsys.readouterr().err.splitlines()[-1] == f"  transaction: {TRANSACTION[:digits]}"
 
 
-def test_an_error_in_a_pipe_has_the_whole_id(capsys: pytest.CaptureFixture[str]) -> None:
-    CommandError(CareTraceError("a.b", "words", exit_code=Exit.REFUSED, transaction=TRANSACTION)).show()
+@pytest.mark.usefixtures("_terminal")
+@pytest.mark.parametrize(
+    ("message", "exit_code", "shown"),
+    [
+        (f"{STUDY} has no results", Exit.NOT_FOUND, f"{STUDY[:12]} has no results"),
+        (f"{STUDY} is pending", Exit.NOT_COMMITTED, f"{STUDY} is pending"),
+        (f"{STUDY} or {STUDY[:-1]}b", Exit.USAGE, f"{STUDY} or {STUDY[:-1]}b"),
+    ],
+    ids=["short", "pending", "alike"],
+)
+def test_an_error_has_short_ids_where_they_are_enough(
+    message: str, exit_code: Exit, shown: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    CommandError(CareTraceError("a.b", message, exit_code=exit_code)).show()
 
-    assert TRANSACTION in capsys.readouterr().err
+    assert words(capsys.readouterr().err) == f"caretrace: a.b: {shown}"
+
+
+def test_an_error_in_a_pipe_has_the_whole_id(capsys: pytest.CaptureFixture[str]) -> None:
+    CommandError(CareTraceError("a.b", STUDY, exit_code=Exit.REFUSED, transaction=TRANSACTION)).show()
+
+    assert {STUDY, TRANSACTION} <= set(capsys.readouterr().err.split())
 
 
 @pytest.mark.usefixtures("_terminal")
@@ -138,6 +157,7 @@ def test_a_log_without_seals_names_the_true_reason(
 
     with operated(tmp_path, version=version) as network:
         assert reason in words(on_screen(network, "audit verify-log --node north"))
+        assert reason in network.run("audit", "verify-log", "--node", "north").stdout
 
 
 def test_a_freeze_and_its_end_say_what_they_have_done(tmp_path: Path) -> None:
@@ -152,3 +172,31 @@ def test_a_freeze_and_its_end_say_what_they_have_done(tmp_path: Path) -> None:
     assert words(named).endswith("born 1961-02-09 number urn:x|7 patient pia")
     assert frozen.startswith("✓ Froze the file of 7.")
     assert ended.startswith("✓ The file of 7 is not frozen by this hospital now.")
+
+
+def test_trails_name_actions_and_refusals_in_words(network: Operated) -> None:
+    (file := network.folder / "note").write_text("note")
+    added = network.ask("record", "add", str(file), "--patient", "pia", "--category", "note", "--node", "north")
+    network.run(*f"record get {added['record']} --purpose TREAT --as ben --out {file}.read --node south".split())
+
+    for line in ("audit patient pia --node north", "audit network --node north --all"):
+        screen, piped = words(on_screen(network, line)), network.run(*line.split()).stdout
+        for code in ("add-record", "register-patient", "consent.denied"):
+            assert (code in screen, code in piped) == (False, True)
+        assert "add record" in screen
+
+
+def test_an_export_tells_erased_records_from_missing_ones(network: Operated) -> None:
+    for name in ("kept", "erased"):
+        (file := network.folder / name).write_text(name)
+        added = network.ask("record", "add", str(file), "--patient", "pia", "--category", "note", "--node", "north")
+    network.ask("record", "erase", added["record"], "--as", "pia", "--node", "north")
+    line = f"patient export --as pia --out {network.folder}/file --node north"
+
+    screen = words(on_screen(network, line))
+
+    assert screen.startswith("✓")
+    assert "1 record · without 1 that the patient asked to erase" in screen
+    assert "is not proved complete" in screen
+    assert "could not be fetched" not in screen
+    assert "the missing records cannot be fetched" in network.run(*line.split()).stderr

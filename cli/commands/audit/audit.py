@@ -30,7 +30,7 @@ from caretrace.protocol.ids import IdKind
 from caretrace.protocol.study import EXPORT_ACTION, name_export
 from caretrace.protocol.transaction import METHODS
 from cli.command import Answer, Noun
-from cli.layout import short, table, to_the_second
+from cli.layout import code_words, refusal_words, short, table, to_the_second
 from cli.local_time import Zone, hospital_zone, time_cell, with_local_times, zone_title
 from cli.lookup import actor
 from cli.options import any_case, concerned, reading
@@ -435,9 +435,10 @@ def _findings_answer(
         [actor(session.wallet, each.actor, each.actor_name, each.actor_role), each.hospital or each.member, each.count]
         for each in people
     ]
+    actions = [[code_words(action), refusal_words(code), count] for action, code, count in done]
     tables = [
-        table(["DONE", "OUTCOME", "TIMES"], done, ""),
-        table(["FOUND", "TIMES"], counts.items(), ""),
+        table(["DONE", "OUTCOME", "TIMES"], actions, ""),
+        table(["FOUND", "TIMES"], [[code_words(finding), count] for finding, count in counts.items()], ""),
         table(["EMERGENCIES OPENED BY", "MEMBER", "TIMES"], rows, ""),
     ]
     told = replace(told, text="\n\n".join(filter(None, (*tables, told.text))))
