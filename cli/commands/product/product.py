@@ -46,7 +46,7 @@ from cli.commands.product.packs import (
     one_pack,
     packs,
 )
-from cli.layout import facts, field_words, is_terminal, short, table
+from cli.layout import code_words, facts, field_words, is_brief, is_terminal, short, table
 from cli.options import FILE, any_case, reading, writing
 from cli.progress import Progress
 from cli.summary import Mark, Summary, counted, when
@@ -160,7 +160,7 @@ def shipments(session: Session) -> Answer:
     found, fields = ask(session, operations.SHIPMENTS, NoQuestion())
     rows = [
         [
-            *(each.shipment, each.status, each.from_, each.to, each.time),
+            *(each.shipment, _status_words(each.status), each.from_, each.to, each.time),
             *(each.until, each.documents, each.price, each.recalled_packs),
         ]
         for each in found.shipments
@@ -169,6 +169,11 @@ def shipments(session: Session) -> Answer:
     return Answer(fields, table(columns, rows, "no shipments", minor=("PRICE", "TIME", "DOCUMENTS"))).listing(
         rows, f"Found {counted(len(rows), 'shipment')}."
     )
+
+
+def _status_words(status: str) -> str:
+    """The state shows that the sender has the goods again, but not who has ended the shipment."""
+    return "refused or cancelled" if status == "refused" and is_brief() else code_words(status)
 
 
 @product.command("lot", example="caretrace product lot --gtin 00614141123452 --lot A-17 --node maker")
