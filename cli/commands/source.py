@@ -41,7 +41,7 @@ from caretrace.operations.source import (
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Noun
 from cli.home import as_owner
-from cli.layout import facts, printable, table
+from cli.layout import facts, is_brief, printable, table
 from cli.options import reading
 from cli.progress import Progress
 from cli.session import home_of_node
@@ -144,7 +144,9 @@ def try_searches(home: Home, config: Config, number: str) -> Answer:
     notes = [f"source.searches leaves out {', '.join(left_out)}; readers are told so"] if left_out else []
     if failed:
         setting = "change source.searches" if config.source.preset else "set source.preset"
-        notes.append(f"{failed} searches fail or are incomplete. Permit them at the EHR, or {setting}; {_PAGE}")
+        what = f"{failed} searches fail or are incomplete. Permit them"
+        what = "1 search fails or is incomplete. Permit it" if failed == 1 and is_brief() else what
+        notes.append(f"{what} at the EHR, or {setting}; {_PAGE}")
     shown = [[each.search, each.found, each.problem or "ok"] for each in checks]
     text, fields = table(["SEARCH", "FOUND", "RESULT"], shown, ""), {"searches": rows, "left_out": left_out}
     return Answer({"fhir": ehr.base, **fields}, text, "\n".join(notes), Exit.ERROR if failed else Exit.OK).headed(
@@ -351,26 +353,28 @@ def import_export(session: Session, path: Path, linked_only: bool, system: str, 
     notes += [*map(printable, index.faults), *([f"{index.fault_count} lines were left out"] if index.faults else ())]
     if withdrawn < len(deleted) and not system:
         notes.append("to withdraw records that caretrace record import has added too, add --system import")
-    notes += [f"{refused} problems: caretrace source problems"] if refused else []
+    problems = counted(refused, "problem") if is_brief() else f"{refused} problems"
+    notes += [f"{problems}: caretrace source problems"] if refused else []
     absent = results["missing"]
     notes += [_MISSING.format(absent)] if absent else []
     is_short = absent and index.extent.since_ms == 0
     has_failed = refused or index.faults or is_short or standings.keys() - _EXPECTED
     done = Answer(fields, "\n".join(lines + deletions), "\n".join(notes), Exit.ERROR if has_failed else Exit.OK)
-    return done.summarised(lambda: _import_summary(standings, results, deletions))
+    return done.summarised(lambda: _import_summary(standings, results, len(deleted), withdrawn))
 
 
 def _standing(name: str) -> str:
     return _STANDINGS.get(name, f"were left out: {name}")
 
 
-def _import_summary(standings: Counter[str], results: Counter[str], deletions: Sequence[str]) -> Summary:
+def _import_summary(standings: Counter[str], results: Counter[str], deleted: int, withdrawn: int) -> Summary:
     tables = (
         table(["PATIENTS", "WHO"], [[count, _standing(name)] for name, count in standings.items()], ""),
         table(["RECORDS", "NOW"], [[count, name] for name, count in results.items()], ""),
     )
     sentence = f"Added {counted(results['added'], 'record')} from an export of {counted(standings.total(), 'patient')}."
-    return Summary(sentence, deletions, "\n\n".join(filter(None, tables)))
+    deletions = [f"the EHR has deleted {counted(deleted, 'resource')}", f"{withdrawn:,} withdrawn here"]
+    return Summary(sentence, deletions if deleted else (), "\n\n".join(filter(None, tables)))
 
 
 def _report(index: ExportIndex, missing: str) -> dict[str, Any]:

@@ -17,6 +17,7 @@ from tests.support.live_node import sealing_secret
 from tests.support.operated_nodes import Operated, operated
 from tests.support.small_ledger import of_member
 from tests.support.source_tree import ROOT
+from tests.support.terminal import on_screen
 from tests.support.typed_pages import commands_of
 
 DAY_MS = 24 * 3600 * 1000
@@ -105,6 +106,13 @@ def test_a_member_whose_key_is_not_lost_objects_and_a_stolen_key_ends_at_once(de
     desk.decide(LOST.replace("--lost", "--stolen"))
     assert desk.refusal("members officers object --key north-organisation.key", 1) == "organisation_key.unknown"
     assert desk("members propose regulator east --key bob.key --out p.json")["missing"] == 1
+
+
+def test_a_terminal_says_which_keys_new_officers_replace(desk: Desk) -> None:
+    desk.decide(LOST)
+
+    assert "replace the lost keys" in on_screen(desk.network, "members proposals --node north")
+    assert "officers of north (lost): 2 of" in desk.network.run("members", "proposals", "--node", "north").stdout
 
 
 def test_officers_sign_copies_offline_and_see_what_they_vote_on(desk: Desk) -> None:

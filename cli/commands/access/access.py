@@ -24,7 +24,7 @@ from caretrace.operations.access import ACCESSES, LOGIN_PROOF, PERMIT, AccessesQ
 from caretrace.operations.emergency import EMERGENCY, OneEmergency
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer, Noun
-from cli.layout import facts, purpose_words, refusal_words, short, table
+from cli.layout import facts, field_words, purpose_words, refusal_words, short, table
 from cli.local_time import hospital_zone, time_cell, zone_title
 from cli.lookup import actor_of, whom_to_ask
 from cli.options import any_case, concerned, reading, signing
@@ -238,4 +238,5 @@ def login(session: Session, thing: str) -> Answer:
         "token": said.jti,
     }
     proven = {"login": proof.login, "key": proof.key, "said": proof.said}
-    return Answer(shown | proven, facts(shown.items())).headed(f"{said.sub} was logged in for {short(found)}.")
+    text = facts((field_words(name), value) for name, value in shown.items())
+    return Answer(shown | proven, text).headed(f"{said.sub} was logged in for {short(found)}.")

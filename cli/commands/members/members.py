@@ -248,6 +248,9 @@ def _change_words(session: Session, change: ProposedChange) -> str:
     elif change.kind == "officers":
         keys = ",".join(key[:8] for key in change.keys or ())
         why = "stolen" if change.at_once else "lost"
+        if is_brief():
+            officers = f"{change.needed} of the officers {keys.replace(',', ', ')}"
+            return f"replace the {why} keys of {change.name} with {officers}"
         words = ["officers of", change.name, f"({why}):", change.needed, "of", keys]
     elif change.kind == "join":
         words = ["admit", change.name, "as", joining_words(change.role or "", treats=bool(change.treats))]

@@ -43,7 +43,7 @@ from cli.command import Answer, Noun, read_input
 from cli.commands.members.calls import officers_of
 from cli.founding.draft import tolerance
 from cli.home import Card, as_owner, home_option, load_appointed, load_card, load_genesis, note_appointed, running_pid
-from cli.layout import for_standard_error, table
+from cli.layout import for_standard_error, is_brief, table
 from cli.options import FILE, FOLDER, allow_fewer, any_case, passphrase, reading
 from cli.passphrases import Passphrases
 from cli.session import home_of
@@ -345,7 +345,8 @@ def sign(
     write_private(notes_file, msgspec.json.encode(_Notes({**notes.signed, slot: file.statement})) + b"\n", replace=True)
     signed = file.with_signature(position, sign_bytes(seed, file.reopening.preimage()))
     write_private(reopening_file, signed.render(), replace=True)
-    after = "pass it on to the other organisations" if signed.missing else "each operator: members recover apply"
+    applying = "each operator now runs: caretrace" if is_brief() else "each operator:"
+    after = "pass it on to the other organisations" if signed.missing else f"{applying} members recover apply"
     answer = _answer_of(signed, reopening_file, after)
     told = f"\n\n{_IN_FLIGHT}\n{chr(10).join(in_flight)}" if in_flight else ""
     return answer.with_fields(in_flight=in_flight).followed_by(told)
