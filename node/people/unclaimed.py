@@ -363,9 +363,12 @@ class Registrar:
     async def keep_objections(self, moving: Sequence[str]) -> None:
         """Let the objections under some numbers also close the file that is about to get them, with their records."""
         for number in moving:
-            did = await in_thread(self._numbers.owner, number)
-            if did is not None and await in_thread(self.objections.to_file, self._context.state, did, [number]):
+            if await in_thread(self._closes_its_file, number):
                 await self.protections.note_moved_objection(number)
+
+    def _closes_its_file(self, number: str) -> bool:
+        did = self._numbers.owner(number)
+        return did is not None and self.objections.to_file(self._context.state, did, [number]) is not None
 
     async def is_closed(self, did: bytes) -> bool:
         """Tell whether a patient has closed this file, or one that they have linked with it."""
