@@ -645,9 +645,7 @@ class PatientNames:
 
     def adopt_keyless(self, old: "PatientNames", member: str, now_ms: int) -> None:
         """Add a predecessor's patients who have no key. Only the index of birth dates can list them."""
-        last = datetime.fromtimestamp(now_ms / 1000, UTC).toordinal() + 1 if old._listed(_SYSTEMS) else 0
-        days = [date.fromordinal(each).isoformat() for each in range(_FIRST_BIRTH.toordinal(), last + 1)]
-        for born in dict.fromkeys(each for day in days for each in (day, day[:7], day[:4])):
+        for born in _birth_dates(now_ms) if old._listed(_SYSTEMS) else ():
             for found in old._patients(old._listed(_index("born", born))):
                 if found.did is None:
                     self._adopt(old, member, found)
@@ -745,6 +743,13 @@ class PatientNames:
             self._data_keys.keep_known(index, msgspec.msgpack.encode(texts))
         else:
             self._data_keys.forget_known(index)
+
+
+def _birth_dates(now_ms: int) -> Iterable[str]:
+    """Return each day, month and year in which a patient can have been born."""
+    tomorrow = datetime.fromtimestamp(now_ms / 1000, UTC).toordinal() + 1
+    days = (date.fromordinal(each).isoformat() for each in range(_FIRST_BIRTH.toordinal(), tomorrow + 1))
+    return dict.fromkeys(each for day in days for each in (day, day[:7], day[:4]))
 
 
 def _index(kind: str, text: str) -> bytes:

@@ -199,7 +199,7 @@ def _casts() -> list[list[Person]]:
     return [[vera, namesake], [namesake, anna], [anna, namesake, twin], [vera, tessa], [twin, tessa, vera]]
 
 
-BIRTH_YEARS = {each.born[:4] for cast in _casts() for each in cast}
+BIRTH_DATES = sorted({each.born for cast in _casts() for each in cast})
 
 
 class World:

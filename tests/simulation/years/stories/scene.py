@@ -28,7 +28,7 @@ class Scene:
     judge: Judge
     person: Person
     at: str
-    chance: Random
+    seed: int
     curiosity: float = 1
     """The chance that somebody asks after this event."""
     remarks: list[str] = field(default_factory=list)
@@ -37,6 +37,10 @@ class Scene:
 
     def __post_init__(self) -> None:
         self.concerned = [self.person]
+
+    @cached_property
+    def chance(self) -> Random:
+        return Random(self.seed)
 
     @property
     def now_s(self) -> float:

@@ -21,12 +21,13 @@ from caretrace.keys import encryption
 from caretrace.keys.did import encode_did
 from caretrace.protocol import genesis
 from node.api import signatures
-from node.people.patient_names import PatientNames
+from node.people import patient_names
 from node.records import held_records
 from node.replication import driver
 from node.vault import store
 from storage.ledger import Ledger
-from tests.simulation.years.stories.model import BIRTH_YEARS
+from tests.simulation.decoded_once import decoded_once
+from tests.simulation.years.stories.model import BIRTH_DATES
 
 PURE_FUNCTIONS = (
     (genesis, "_parse_file"),
@@ -42,7 +43,7 @@ _ANALYSED = lru_cache(1 << 10, typed=True)(dependencies.analyze_param)
 
 @contextmanager
 def shortcuts() -> Iterator[None]:
-    with pytest.MonkeyPatch.context() as patch:
+    with pytest.MonkeyPatch.context() as patch, decoded_once():
         patch.setattr(encryption, "_HPKE", _SeededSeals())
         patch.setattr(routing, "_extract_endpoint_context", lambda _: {})  # It reads source files for error messages.
         patch.setattr(held_records, "_subjects_after", _subjects_after)
@@ -54,7 +55,7 @@ def shortcuts() -> Iterator[None]:
             patch.setattr(module, name, lru_cache(1 << 10)(getattr(module, name)))
         _believe_requests(patch)
         _remember_rows(patch)
-        _skip_years_without_births(patch)
+        _skip_days_without_births(patch)
         yield
 
 
@@ -129,11 +130,6 @@ def _remember_rows(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(store, "_commit", write)
 
 
-def _skip_years_without_births(patch: pytest.MonkeyPatch) -> None:
+def _skip_days_without_births(patch: pytest.MonkeyPatch) -> None:
     """A successor finds its predecessor's patients by looking up each day of more than a century."""
-    listed = PatientNames._listed
-
-    def listed_if_born(own: PatientNames, index: bytes) -> list[str]:
-        return [] if index.startswith(b"born ") and index[5:9].decode() not in BIRTH_YEARS else listed(own, index)
-
-    patch.setattr(PatientNames, "_listed", listed_if_born)
+    patch.setattr(patient_names, "_birth_dates", lambda _: BIRTH_DATES)

@@ -163,7 +163,7 @@ class _Story:
                 await self._take(step, scene)
             if self.report.breaches:
                 return
-        end = Scene(town, self._world, self._judge, self._world.people[0], "north", Random(0))
+        end = Scene(town, self._world, self._judge, self._world.people[0], "north", 0)
         end.concerned = self._world.people
         await end.everybody_asks(math.inf)
         for at in town.ehrs:
@@ -187,7 +187,7 @@ class _Story:
 
     def _scene(self, town: Town, step: Step) -> Scene:
         person = next(each for each in self._world.people if each.nickname == step.person)
-        return Scene(town, self._world, self._judge, person, step.at, Random(step.seed), self._curiosity)
+        return Scene(town, self._world, self._judge, person, step.at, step.seed, self._curiosity)
 
     async def _take(self, step: Step, scene: Scene) -> None:
         report, happen = self.report, EVENTS[step.event].happen
