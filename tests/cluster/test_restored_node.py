@@ -3,17 +3,21 @@
 import os
 import shutil
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Json
+from caretrace.client.wallet import Wallet
 from caretrace.keys.keyfile import load_key_file, seal_anew
+from caretrace.protocol.genesis import load_file
 from cli.commands.restore.ownership import give_home
 from node.config import Home
 from tests.support.homes_of_others import SERVICE
 from tests.support.running_network import RunningNetwork, running_network, until
+from tests.support.source_tree import ROOT
 from tests.support.stored import rows_in
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -108,8 +112,12 @@ def test_one_command_brings_a_home_back_with_its_vote_and_lists_what_is_lost(
     cold = str(network.folder / "cold" / "west-organisation.key")
     command = ("restore", backups, "--key", key, "--home", str(home), "--organisation-key", cold)
 
-    refused = network.run(*command, "--node-passphrase-file", str(tmp_path / "wrong"))
-    answer = network.ask(*command, "--node-passphrase-file", str(tmp_path / "passphrase"), exit_code=6)
+    other_network = (ROOT / "tests/vectors/genesis.json").read_bytes()
+    Wallet(tmp_path / "wallet").keep_pin(load_file(other_network).chain_id, other_network, str(home))
+    operator = replace(network, more=(("CARETRACE_WALLET", str(tmp_path / "wallet")),))
+
+    refused = operator.run(*command, "--node-passphrase-file", str(tmp_path / "wrong"))
+    answer = operator.ask(*command, "--node-passphrase-file", str(tmp_path / "passphrase"), exit_code=6)
 
     assert {path.lstat().st_uid for path in (home, *home.rglob("*"))} == {owner}
     give_home(Home(home), (os.geteuid(), os.getegid()))

@@ -4,6 +4,7 @@ It runs the commands that an operator would type, so each step has the same chec
 """
 
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -77,6 +78,11 @@ def _note_file(home: Home) -> Path:
     return home.path / "recovering.json"
 
 
+def _wallet_folder(home: Home) -> Path:
+    """Return the wallet of the recovery's commands. The operator's own one may belong to another network."""
+    return home.run_folder.absolute() / "recovery-wallet"
+
+
 def passphrase_of(files: Sequence[Path], name: str, source: Passphrases) -> bytes | None:
     """Ask for the passphrase of key files and check it, so that a wrong one fails before the long steps."""
     return source.open_together([load_key_file(path) for path in files], name)[1]
@@ -107,6 +113,8 @@ def recover(home: Home, begun: Begun, own: bytes | None, key: Path, of_key: byte
         if duty.kind in {*LOSSES, "closed_in_doubt"} - {"records_missing"}:
             lost[duty.what] = duty.do
     _note_file(home).unlink()
+    with suppress(FileNotFoundError):
+        shutil.rmtree(_wallet_folder(home))
     if begun.owner:
         give_home(home, begun.owner)
     return Recovered(checked.restored, begun.missing | lost)
@@ -123,6 +131,7 @@ def _started(
     """Run a command for a home. Passphrases go through pipes, so that neither a disk nor ``ps`` sees them."""
     with ExitStack() as stack:
         command, pipes = [*_COMMAND, *words, "--home", str(home.path), "--json"], []
+        environment = os.environ | {"CARETRACE_WALLET": str(_wallet_folder(home))}
         for option, secret in secrets.items():
             if secret is not None:
                 reading, writing = os.pipe()
@@ -131,7 +140,9 @@ def _started(
                     pipe.write(secret + b"\r\n")
                 command += [option, f"/dev/fd/{reading}"]
                 pipes.append(reading)
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=output, stderr=errors, pass_fds=pipes)
+        process = subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=errors, pass_fds=pipes, env=environment
+        )
         stack.enter_context(process)
         stack.callback(process.terminate)
         yield process
