@@ -131,12 +131,12 @@ ASK_INTERVAL_MS = 1_000
 HELLO_INTERVAL_MS = 1_000
 VOTE_MISSING = (
     "others hold a statement signed by this node's key that is missing from its vote log: the log was lost or restored "
-    "from a copy, or a second process uses the key. This node only follows from now on; to vote again it needs a new "
-    "node key, appointed by the organisation key"
+    "from a copy, or a second process uses the key. To vote again, it needs a new node key, appointed by the "
+    "organisation key"
 )
 LOG_LOST = (
-    "the vote log was lost or damaged, so what this node has promised is unknown. It only follows from now on; to vote "
-    "again it needs a new node key, appointed by the organisation key"
+    "the vote log was lost or damaged, so what this node has promised is unknown. To vote again, it needs a new node "
+    "key, appointed by the organisation key"
 )
 LOG_AHEAD = "the vote log is ahead of the ledger: the ledger was restored from an older copy"
 

@@ -726,7 +726,7 @@ ON_THE_LEDGER: dict[str, Refusal] = {
     ),
     "member.keys_too_soon": Refusal(
         "this member replaced its keys less than 24 hours ago",
-        "try again when the 24 hours are over",
+        "try again when the 24 hours are over; until then, a restored node can run without a vote",
         "refused",
     ),
     "network.not_validator": Refusal(
