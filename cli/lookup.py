@@ -24,7 +24,7 @@ from caretrace.operations.operation import OfPatient
 from caretrace.protocol.codes import ROLES
 from caretrace.protocol.ids import IdKind
 from cli.command import Answer
-from cli.layout import is_brief, table
+from cli.layout import briefly, is_brief, table
 
 # --- Evidence ---------------------------------------------------------------------------------------------------------
 
@@ -134,6 +134,14 @@ HOSPITAL_ENDS_SINCE = 5
 """From this protocol version on, a hospital can end the rules of a former guardian."""
 
 
+class _Right(NamedTuple):
+    """Who may still do what, and the command that ends this."""
+
+    who: str
+    what: str
+    end_with: str
+
+
 class _Rule(NamedTuple):
     """A consent or an exclusion in force, with the command that ends it."""
 
@@ -161,24 +169,24 @@ def with_who_still_acts(session: Session, done: Answer, key: Key, did: bytes) ->
     person, signer = person_of(session, encode_did(did)), f"--as {shlex.quote(key.name)}"
     if person.kind != "patient":
         return done.with_fields(still_acting=None)
-    chosen, delegates, recovery, rows = person.recovery, list[Json](), None, list[list[object]]()
+    chosen, delegates, recovery, rows = person.recovery, list[Json](), None, list[_Right]()
     # After a lost key, the new wallet knows nobody.
     people = [*(each.delegate for each in person.delegates or ()), *(chosen.parties if chosen else ())]
     shown = with_names(session, people).shown
     for each in person.delegates or ():
         command = _ending(session, _end_delegation(session, key, each.delegate), signer)
         delegates.append(msgspec.to_builtins(each) | {"end_with": command})
-        rows.append([shown(each.delegate), f"act for you ({', '.join(each.scopes)}) until {each.until}", command])
+        rows.append(_Right(shown(each.delegate), f"act for you ({', '.join(each.scopes)}) until {each.until}", command))
     if chosen:
         # While a recovery is pending, the people cannot be changed.
         verb = "object" if chosen.under_way else "set --party WHO --party WHO"
         command = _ending(session, f"patient recover {verb}", signer)
         recovery = msgspec.to_builtins(chosen) | {"end_with": command}
         what = "finish a recovery of your key" if chosen.under_way else "recover your key, two of them together"
-        rows.append([list(map(shown, chosen.parties)), what, command])
+        rows.append(_Right(", ".join(map(shown, chosen.parties)), what, command))
     granted = [each for each in _in_force(session, encode_did(did), signer) if each.rule.delegate]
     acting = {"delegates": delegates, "recovery": recovery, "consents": [each.fields for each in granted]}
-    listed = table(["WHO", "MAY STILL", "TO END IT"], rows + _rows_of_consents(session, granted), "nobody")
+    listed = _with_endings("MAY STILL", rows + _rows_of_consents(session, granted))
     done = done.with_fields(still_acting=acting)
     if is_brief() and not (rows or granted):
         return done
@@ -211,8 +219,7 @@ def with_others_in_force(session: Session, ended: Answer, kind: _Kind, signer: s
     same = [each for each in others if not people or not each.to or people & set(each.to)]
     told = replace(ended, fields=ended.fields | {_STILL[kind]: [each.fields for each in same]})
     if same:
-        columns = ["WHO", "MAY STILL" if kind == "consent" else "IS STILL EXCLUDED BY", "TO END IT"]
-        listed = table(columns, _rows_of_consents(session, same, kind), "nobody")
+        listed = _with_endings(_LEFT[kind][1], _rows_of_consents(session, same, kind))
         told = replace(told, text=f"{told.text}\n\nOTHER {kind.upper()}S FOR THE SAME PEOPLE STAY IN FORCE:\n{listed}")
     if any(not is_did(name) for each in others for name in each.to):
         note = f"{kind}s for a whole hospital, a role or a care team may include them too: caretrace consent list"
@@ -241,21 +248,33 @@ def with_what_stays(session: Session, ended: Answer, patient: str, delegate: str
         left = [each for each in _in_force(session, patient, signer, kind) if each.rule.delegate == delegate]
         ended = replace(ended, fields=ended.fields | {_STILL[kind]: [each.fields for each in left]})
         if left:
-            listed = table(["WHO", column, "TO END IT"], _rows_of_consents(session, left, kind), "nobody")
+            listed = _with_endings(column, _rows_of_consents(session, left, kind))
             heading = f"What {session.wallet.shown(delegate)} has {verb} stays in force:"
             ended = replace(ended, text=f"{ended.text}\n\n{heading}\n{listed}")
     return ended
 
 
-def _rows_of_consents(session: Session, consents: list[_Rule], kind: _Kind = "consent") -> list[list[object]]:
+def _with_endings(column: str, rights: list[_Right]) -> str:
+    """List rights with the commands that end them. In a terminal, each command has a line, for copying."""
+    if not is_brief():
+        return table(["WHO", column, "TO END IT"], rights, "nobody")
+    lines = (
+        line.replace("\n", " ")
+        for who, what, command in rights
+        for line in (f"{who} {column.lower()} {what}. To end it:", f"  {command}")
+    )
+    return briefly("\n".join(lines))
+
+
+def _rows_of_consents(session: Session, consents: list[_Rule], kind: _Kind = "consent") -> list[_Right]:
     shown = with_names(session, (name for each in consents for name in each.to)).shown
     use, verb = ("use ", "granted") if kind == "consent" else ("", "made")
     return [
-        [
-            list(map(shown, each.to)) or "everyone",
+        _Right(
+            ", ".join(map(shown, each.to)) or "everyone",
             f"{use}{each.rule.consent}" + (f", which {shown(each.rule.delegate)} {verb}" if each.rule.delegate else ""),
             each.end_with,
-        ]
+        )
         for each in consents
     ]
 

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 
 from tests.support.operated_nodes import Operated
+from tests.support.terminal import on_screen
 
 WAIT_MS = 7 * 24 * 3600 * 1000
 
@@ -51,6 +52,16 @@ def test_a_child_who_takes_new_keys_sees_who_may_still_act_and_ends_it(family: O
     after = family.ask("key", "rotate", "pia", "--node", "north")["still_acting"]
     assert (after["delegates"], after["consents"]) == ([], [])
     assert after["recovery"]["parties"] == [did(family, "ben"), did(family, "emil")]
+
+
+def test_a_terminal_shows_commands_that_can_be_copied_to_end_each_right(family: Operated) -> None:
+    screen = on_screen(family, "key rotate pia --node north")
+
+    commands = [line for line in screen.splitlines() if line.startswith("  caretrace ")]
+    assert len(commands) == 3
+    assert "\nben may still use c-" in screen
+    for command in commands:
+        end(family, {"end_with": command}, "ben", "emil")
 
 
 def test_who_ends_a_delegation_sees_what_the_delegate_has_granted_and_ends_it(family: Operated) -> None:
