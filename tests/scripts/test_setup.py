@@ -51,6 +51,14 @@ def test_who_lacks_a_compiler_is_told_the_one_line_that_installs_it(clone: Path)
     assert not (clone / ".venv").exists()
 
 
+def test_an_interpreter_from_elsewhere_needs_no_python_packages_of_the_system(clone: Path) -> None:
+    done = setup(clone, CC="/nowhere/cc", CARETRACE_PYTHON=sys.executable)
+
+    last_line = done.stderr.splitlines()[-1]
+    assert "libgmp-dev" in last_line
+    assert "python3" not in last_line
+
+
 def test_who_lacks_a_browser_for_the_tests_is_told_the_one_line_that_installs_it(clone: Path) -> None:
     system = clone.parent / "system"
     system.mkdir()
