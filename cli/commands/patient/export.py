@@ -313,11 +313,8 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
         "repeats": repeats,
         "looks": looks,
     }
-    words = "the missing records cannot be fetched; records.json says why"
     erased = sum(record["why"].startswith("record.erased:") for record in missing)
-    # The summary explains erased records, so a terminal needs no note on them.
-    is_explained = is_brief() and erased == len(missing)
-    notes = ["the same command fetches what is missing" if is_later else words] if missing and not is_explained else []
+    notes = _notes_on_missing(len(missing), erased, is_later=is_later)
     failures = {"this hospital's repeated openings are missing": failure, "a hospital's log is not checked": unchecked}
     notes += [f"{what}: {error}" for what, error in failures.items() if error and error.code != WITHHELD]
     notes += [_WITHHELD_WORDS] * file.is_withheld + [*map(printable, notes_on(gaps))]
@@ -333,6 +330,15 @@ def export_file(session: Session, who: str | None, patient: str | None, out: Pat
         _trail_words(trail),
         mark=Mark.WARNING if notes else Mark.GOOD,
     )
+
+
+def _notes_on_missing(missing: int, erased: int, *, is_later: bool) -> list[str]:
+    """Say what to do about missing records. In a terminal, the summary explains the erased ones."""
+    if missing == (erased if is_brief() else 0):
+        return []
+    if is_later:
+        return ["the same command fetches what is missing"]
+    return ["the missing records cannot be fetched; records.json says why"]
 
 
 def _trail_words(trail: VerifiedTrail) -> str:
