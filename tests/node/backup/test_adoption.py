@@ -31,7 +31,7 @@ from node.fhir.facts import RECORD_URN
 from node.fhir.people import Demographics
 from node.mail.mailer import Mailbox, MailStore, Progress, Subscriber
 from node.member.custodian import payer_for
-from node.people import patient_names
+from node.people import patient_names, unclaimed
 from node.people.key_boxes import BoxList, KeyBox
 from node.people.patient_names import PatientNames
 from node.people.unclaimed import IdentityCheck, Objection
@@ -183,7 +183,9 @@ async def test_a_record_that_was_erased_after_the_backup_does_not_come_back(merg
     for _ in range(2):
         merger.adopt()
         assert await merger.take_in() == []
-        assert merger.east.files() == []
+        # A successor keeps the key of its predecessor's registrations, which is about no patient.
+        merger.east.data_keys.forget_known(unclaimed._ADOPTED_SEEDS)
+        assert merger.east.files() == ["datakeys/names.key"]
 
 
 async def test_a_successor_confirms_no_erasure_while_the_backup_still_has_the_key(
