@@ -41,6 +41,18 @@ def test_a_short_bench_counts_at_all_nodes_and_leaves_nothing(tmp_path_factory: 
     assert list(place.iterdir()) == []
 
 
+def test_a_distant_chart_is_measured_with_all_its_records(tmp_path_factory: pytest.TempPathFactory) -> None:
+    place = tmp_path_factory.mktemp("b")
+    cases = ("--protocol", "4", "--case", "chart", "--case", "distant")
+    process = RunningNetwork(place / "net").begin("bench", *cases, "--dir", str(place), "--json")
+    out, told = process.communicate(timeout=5 * COMMAND_TIMEOUT_S)
+
+    if "bench.in_memory" in out:
+        pytest.skip("the folder for temporary files lies in memory, where a sync costs nothing")
+    assert process.returncode == 0, told
+    assert {case: each["count"] for case, each in json.loads(out)["records"].items()} == {"chart": 750, "distant": 750}
+
+
 def test_the_main_job_is_measured_through_the_gateways(tmp_path_factory: pytest.TempPathFactory) -> None:
     place = tmp_path_factory.mktemp("b")
     cases = ("--case", "read", "--case", "plain", "--case", "history", "--history", "100")

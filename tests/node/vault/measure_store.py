@@ -43,11 +43,10 @@ def facts(number: int) -> dict[str, bytes]:
 
 def file_batch(store: Store, numbers: range) -> None:
     owed = f"owed-{numbers[0]:064x}"
-    with synced_later():
+    with store.together():
         for number in numbers:
-            for name, content in facts(number).items():
-                store.change({name: content})
-    store.change({name: content for number in numbers for name, content in stored(number).items()} | {owed: _BYTES * 7})
+            store.change(stored(number) | facts(number))
+        store.change({owed: _BYTES * 7})
     with synced_later():
         store.change({owed: None})
 
