@@ -128,6 +128,11 @@ def erase_search_index(data_keys: DataKeys, patient: bytes) -> None:
             rows.erase(*stored)
 
 
+def request_indexing(data_keys: DataKeys) -> None:
+    """Let the next scan pass over all patients, because records have come from elsewhere. This blocks."""
+    data_keys.store.keep_note(_NOTE, None)
+
+
 class SearchIndex(Follower[bytes]):
     """The lines of the patients of whom this member has records. Methods that are not ``async`` block on the disk."""
 

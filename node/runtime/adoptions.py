@@ -42,6 +42,7 @@ from node.records.deposits import adopt_withdrawal, copy_withdrawal
 from node.records.held_records import load_links
 from node.records.misfiled import link_by_facts
 from node.records.registrations import current_id, owed_in
+from node.records.search_index import request_indexing
 from node.source.former_copies import adopt_source
 from node.vault.data_keys import DataKeys
 from node.vault.errors import BlobDamagedError, BlobNotFoundError, DataKeyDamagedError, VaultError
@@ -206,6 +207,7 @@ class _Adoption:
                 await in_thread(self._take_record, keys, record, record in owed)
         await in_thread(self._keep_owed)
         await parts.stale_keys.check_all_keys()
+        await in_thread(request_indexing, parts.data_keys)
         await in_thread(parts.known.read_again)
         await in_thread(parts.patient_names.adopt_keyless, self._names, self._member, self._wall_ms())
         # The predecessor may have left work unfinished, and missed blocks after its backup.

@@ -25,6 +25,7 @@ from node.access_log.notices import FileNotices
 from node.access_log.seals import NamePolicy, OwnLog, PatientLogs, Sealer
 from node.api.services import Commits
 from node.config import Config, Home, MailSettings
+from node.contracts.protocol import version_in_force
 from node.execution.includable import AdmissionError, admit, check_denials, check_payer
 from node.mail.mailer import Mailer, MailStore
 from node.mail.messages import MailServer
@@ -233,7 +234,12 @@ class MemberNode:
         self.store = store_in(folder)
         chain.closing.callback(self.store.close)
         self.vault = Vault(BlobFolder(Folder(folder / "vault")), self.store)
-        self.data_keys = DataKeys(self.store, member.encryption_key, self.custodian.encryption_secrets)
+        self.data_keys = DataKeys(
+            self.store,
+            member.encryption_key,
+            self.custodian.encryption_secrets,
+            lambda: version_in_force(chain.kept.state),
+        )
         kept, clock = chain.kept, chain.wall_ms
         self.peers = DirectPeers(name)
         self.context = context = chain.context_of(self.custodian, self.peers)

@@ -61,7 +61,7 @@ PAT, NUMBER = Actor("pat"), "urn:oid:2.999.1|4712"
 class Merger(Hospitals):
     """North has a home with pia's record. East's node has north's encryption key, as after a restart."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, version: int) -> None:
         self.old, self.home = Home(folder / "north"), Home(folder / "east")
         address = "/ip4/127.0.0.1/tcp/4101"
         for home in (self.old, self.home):
@@ -77,7 +77,7 @@ class Merger(Hospitals):
                     organisation_passphrase=None,
                 )
             )
-        super().__init__(folder, version=3)
+        super().__init__(folder, version=version)
         secrets = load_key_file(self.old.key_file).open_secrets(None)
         self.old.key_file.unlink()
         (old_secret,) = self.north.custodian.encryption_secrets
@@ -139,9 +139,9 @@ class Merger(Hospitals):
 
 
 @pytest.fixture
-def merger(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Merger]:
+def merger(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Merger]:
     monkeypatch.setattr(patient_names, "_FIRST_BIRTH", patient_names.date(2026, 1, 1))
-    made = Merger(tmp_path)
+    made = Merger(tmp_path, getattr(request, "param", 3))
     yield made
     made.chain.close()
 
@@ -150,6 +150,20 @@ def fail(*_: object) -> None:
     raise VaultFullError("the disk is full")
 
 
+async def test_a_backup_that_is_adopted_after_the_vote_is_indexed_for_searches(merger: Merger) -> None:
+    index = merger.east.catalogue.index
+    merger.back_up()
+    merger.vote()
+    await index.step()
+    assert not await index.keys_due()
+
+    merger.adopt()
+    await merger.take_in()
+
+    assert await index.keys_due()
+
+
+@pytest.mark.parametrize("merger", [3, 5], indirect=True, ids=["seals by key agreement", "symmetric seals"])
 async def test_an_adoption_goes_on_after_each_interruption(merger: Merger, monkeypatch: pytest.MonkeyPatch) -> None:
     merger.back_up()
     with pytest.raises(VaultFullError):
