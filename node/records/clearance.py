@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from caretrace.protocol.codes import EMERGENCY_PURPOSE, HIDDEN_MARK, marks_in
 from caretrace.protocol.declaring import StateReader
+from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.treatment import BY_CLAIM, BY_TREATMENT
 from node.config import ProtectionPolicy
 from node.contracts.access import (
@@ -44,7 +45,6 @@ from node.people.unclaimed import OBJECTED, Objections
 from node.records.closures import Closures
 from node.records.held_records import find_label_key
 from node.records.labels import read_labels, unread_tags
-from node.records.lost_exclusions import is_lost
 from node.vault.data_keys import DataKeys
 from node.vault.errors import DataKeyDamagedError, RowDamagedError
 from node.views.access import Treatment
@@ -65,6 +65,13 @@ _IsExcluded = Callable[[RecordEntry, RecordFacts], bool]
 """Tells whether an exclusion would apply to a record with these facts, if it were in the file that its entry names."""
 
 
+def words_for(code: str) -> str:
+    """Explain a refusal of ``RecordClearance`` to the person or member who has asked."""
+    if code == DAMAGED:
+        return "the custodian has lost data that it needs to decide about this record; ask that hospital"
+    return refusal_of(code).words
+
+
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class RecordClearance:
     """All that a holder knows about one record. Its methods do no I/O, and return the code of a refusal, or nothing.
@@ -74,7 +81,6 @@ class RecordClearance:
         objected_ms: when the patient has objected to the file, which she has claimed. Only her later choices open it.
         protection: what opens it beside a consent: ``open`` is anything, and ``emergency`` no declared treatment.
         is_sensitive: it has a label that a private topic may mean. Only set if the person has ``other_files``.
-        is_lost: tells whether this member has lost a version. It reads the store, and is only asked after a denial.
     """
 
     record: bytes
@@ -85,7 +91,6 @@ class RecordClearance:
     protection: ProtectionPolicy
     other_files: PersonsFiles
     is_sensitive: bool
-    is_lost: Callable[[bytes], bool]
 
     def for_permit(self, state: StateReader, permit: AccessEntry, time_ms: int) -> str:
         """Decide about a valid permit: of the patient, a delegate, a practitioner or a study."""
@@ -129,10 +134,6 @@ class RecordClearance:
         }
         return "" if "" in codes else IN_DOUBT if IN_DOUBT in codes else DENIED
 
-    def is_denied_in_doubt(self, treatment: Treatment) -> bool:
-        """Tell whether a denied record would open, unless it belongs to an excluded one that this member has lost."""
-        return self._denial(partial(treatment.covers, self.record)) == DAMAGED
-
     def for_copy(self, state: StateReader, member: str, time_s: int) -> str:
         """Decide whether a member may have a copy. The custodian always gets its own record back."""
         if acts_for(member, self.entry.custodian, state):
@@ -151,8 +152,12 @@ class RecordClearance:
 
     def for_study(self, state: StateReader, asked: Request) -> str:
         """Decide about a researcher's request in an export, which has no permit for each record."""
-        if code := self.closed or decide_for_study(state, self.entry.patient, asked, None, self.known)[0]:
-            return code
+
+        def permits(known: RecordFacts) -> bool:
+            return not decide_for_study(state, self.entry.patient, asked, None, known)[0]
+
+        if self.closed or not permits(self.known):
+            return self.closed or self._denial(permits)
         if self._is_objected(state, asked):
             return OBJECTED
         assert asked.practitioner is not None, "a researcher asks"
@@ -188,9 +193,7 @@ class RecordClearance:
 
     def _denial(self, permits: Callable[[RecordFacts], bool]) -> str:
         """Return the code of a denial. It is no silent one if the record only may belong to a lost, excluded one."""
-        certain = tuple(each for each in self.known.together if not self.is_lost(each))
-        is_doubt = len(certain) < len(self.known.together) and permits(replace(self.known, together=certain))
-        return DAMAGED if is_doubt else DENIED
+        return DAMAGED if self.known.doubtful and permits(self.known.without_doubts()) else DENIED
 
     def _in_other_files(self, state: StateReader, is_excluded: _IsExcluded) -> str:
         """Decide as if the record were in each other file.
@@ -335,19 +338,12 @@ class Clearance:
             record=record,
             entry=entry,
             known=known,
-            is_lost=self._is_lost,
             closed=closed,
             objected_ms=file.objected_ms,
             protection=file.protection,
             other_files=file.other_files,
             is_sensitive=any(file.other_files) and self._is_sensitive(entry.patient, record, known.together),
         )
-
-    def _is_lost(self, version: bytes) -> bool:
-        state = self._context.state
-        entry = RECORDS.get(state, version)
-        is_own = entry is not None and acts_for(self._context.member, entry.custodian, state)
-        return is_own and is_lost(self._data_keys, version)
 
     def _why_closed(self, record: bytes, entry: RecordEntry, file: _FileFacts) -> str:
         if self.closures.is_misfiled(record) or self._has_moved(record):

@@ -24,7 +24,6 @@ from caretrace.keys.encryption import (
     sealed_size_bytes,
 )
 from caretrace.protocol.codec import UINT_MAX, Bytes32, DecodeError, Form, Uint, Value, encode
-from caretrace.protocol.refusals import refusal_of
 from node.contracts.entries import MEMBERS, RECORDS, RecordEntry, acts_for
 from node.contracts.record import must_give_back
 from node.contracts.record_state import keeping_members, load_holders, serving_members
@@ -42,7 +41,7 @@ from node.member.custodian import (
 from node.member.peer_service import PeerService
 from node.member.threads import in_thread
 from node.records.access import Gatekeeper
-from node.records.clearance import DENIED
+from node.records.clearance import DENIED, words_for
 from node.records.erasure import destroy
 from node.records.held_records import ALL_READ, RecordLinks
 from node.vault.data_keys import DataKey, DataKeys
@@ -232,7 +231,7 @@ class Copies:
                 time_s = self._context.ledger.head.header.time_ms // 1000
                 if code := clearance.for_copy(self._context.state, peer, time_s):
                     why = "the patient has not permitted this member to have a copy"
-                    raise CopyError("record.not_permitted", why if code == DENIED else refusal_of(code).words)
+                    raise CopyError("record.not_permitted", why if code == DENIED else words_for(code))
                 key = await in_thread(self._data_keys.get, request.record)
                 log.info("%s is given the key of record %s, which it holds too", peer, request.record.hex())
                 # Attack: an older release decides by the ledger alone, so it would serve the copy to excluded readers.

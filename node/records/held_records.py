@@ -252,11 +252,6 @@ class Knowledge:
                 return Outline(frozenset(categories), days, location.size_bytes, entry.height, entry.time_ms)
         return None
 
-    def _together(self, patient: bytes, record: bytes) -> tuple[bytes, ...]:
-        """Return the records whose denial also denies this one."""
-        linked, lost = self._links(patient).together(self._state, record), self.lost_exclusions(patient)
-        return (*linked, *lost.together(record, linked))
-
     def known(self, record: bytes) -> RecordFacts | None:
         """Return what this member knows about a record; None if only the ledger's facts.
 
@@ -306,11 +301,13 @@ class Knowledge:
         key = self._label_key(entry.patient) if tags else None
         if tags:
             labels |= dict.fromkeys(group_tags(tags, key, labels))
-        together = self._together(entry.patient, record)
+        linked = self._links(entry.patient).together(state, record)
+        doubtful = tuple(self.lost_exclusions(entry.patient).together(record, linked).difference(linked))
         return replace(
             join_kinds(known),
             labels=tuple(labels),
-            together=together,
+            together=(*linked, *doubtful),
+            doubtful=doubtful,
             suspected=suspected_tags(tags, key),
             marks=marks_to_cover(tags, key),
         )

@@ -74,6 +74,10 @@ class LostExclusions:
                 is_back = has_links and has_returned(state, data_keys, version, outline_of)
                 self._doubts.append(_Doubt(version, outline, is_back))
 
+    def __bool__(self) -> bool:
+        """Tell whether any record may be closed in doubt."""
+        return bool(self._doubts)
+
     @property
     def closes_others(self) -> bool:
         """Whether records are closed in doubt until a lost one returns."""

@@ -311,20 +311,24 @@ class Catalogue:
     def _withheld(self, request: SearchRequest, timing: Timing, last: int | None) -> Iterator[Match]:
         """Yield the records up to the position ``last`` that may match, and whose refusal the reader must learn of.
 
-        It tells only their years.
+        It tells only their years, and that a letter may hold the wanted type.
         """
-        if not self._clearance.is_restricted(request.patient):
+        knowledge = self._held.knowledge()
+        if not (self._clearance.is_restricted(request.patient) or knowledge.lost_exclusions(request.patient)):
             return
-        refusal, known = self._refusals(request), self._held.knowledge().known
-        names, after = all_names(self._context.member, self._context.state), _after(request)
+        refusal, names = self._refusals(request), all_names(self._context.member, self._context.state)
+        after = _after(request)
         for line in self.index.lines_of(request.patient):
             is_wanted = line.custodian in names and (not request.records or line.record in request.records)
-            if not is_wanted or not may_be_filed_so(line.categories, request.kind, request.category):
+            is_filed_so = may_be_filed_so(line.categories, request.kind, request.category)
+            if not is_wanted or (not is_filed_so and LETTERS.isdisjoint(line.categories)):
                 continue
             position = timing.earliest_position(line.added_ms, line.years)
             if position is None or (after and (position, line.name) <= after) or (last is not None and position > last):
                 continue
-            if refusal(line.record, known) not in ("", *SILENT):
+            if refusal(line.record, knowledge.known) in ("", *SILENT):
+                continue
+            if is_filed_so or (facts := self._facts(line)) is None or request.kind in facts.unsearched:
                 # With a type, a refused read makes the result incomplete, also at a gateway of 0.6.0.
                 yield Match(position, line.record, request.kind)
 

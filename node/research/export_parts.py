@@ -17,6 +17,7 @@ from node.contracts.study import hospital_of, plan_of
 from node.contracts.study_export import LINE_VALID_MS, line_ms
 from node.fhir.people import Demographics
 from node.member.context import MemberContext
+from node.records.clearance import DAMAGED
 from node.records.labels import CHAIN_LENGTH_MAX
 from node.research.criteria import age_band, facts_of, meets
 from node.research.deidentify import UNIT_PREFIX, Deidentifier, Resource
@@ -125,9 +126,10 @@ class ExportParts:
                 continue
             kept = self._records.kept(record)
             # Excluded records are not counted: the study must not learn of an exclusion.
-            if not self._records.is_given(state, study_id, record, entry, kept):
+            refusal = self._records.refusal(state, study_id, record, entry, kept)
+            if refusal not in ("", DAMAGED):
                 continue
-            source = self._records.source(state, study_id, record, entry, kept) if is_own else None
+            source = self._records.source(state, study_id, record, entry, kept) if is_own and not refusal else None
             if source and self._records.may_be_private(state, study_id, record, entry, source):
                 continue
             if source is None:

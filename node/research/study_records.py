@@ -17,7 +17,7 @@ from node.fhir.people import Demographics
 from node.member.context import MemberContext
 from node.member.custodian import WithheldError
 from node.people.patient_names import PatientNames
-from node.records.clearance import FROZEN, Clearance
+from node.records.clearance import DENIED, FROZEN, Clearance
 from node.records.held_records import HeldRecords, KeptRecord
 from node.research.deidentify import (
     RECORD_BYTES_MAX,
@@ -69,7 +69,7 @@ class StudyRecords:
         return "identity" if code == FROZEN else "lost" if code else ""
 
     def kept(self, record: bytes) -> KeptRecord | None:
-        """Look a record up once, for ``is_given`` and ``source``. They do that themselves if they do not get it."""
+        """Look a record up once, for ``refusal`` and ``source``. They do that themselves if they do not get it."""
         return self._held.kept(record)
 
     def source(
@@ -86,20 +86,20 @@ class StudyRecords:
             return source
         known = self._held.known(record)
         related = ((each, RECORDS.get(state, each)) for each in (known.together if known else ()))
-        opened = (self._open(each, its) for each, its in related if its and self.is_given(state, study, each, its))
+        opened = (self._open(each, its) for each, its in related if its and not self.refusal(state, study, each, its))
         medicines = [each for each in opened if each and each.get("resourceType") == "Medication"]
         named = [each for each in medicines if each.get("id") == id_in(reference)] or medicines
         return with_medicine(source, named[0] if len(named) == 1 else None)
 
-    def is_given(
+    def refusal(
         self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry, kept: KeptRecord | None = None
-    ) -> bool:
-        """Tell whether a record is the newest version, and a read of it for a study would be served now."""
+    ) -> str:
+        """Return why a study does not get a record now; empty if it does. It gets only the newest version."""
         if load_versions(state, record)[-1] != record or is_shut(load_holders(state, record, entry), is_own=False):
-            return False
+            return DENIED
         known = kept.known if kept else self._held.known(record)
         clearance = self._clearance.for_request()(record, known)
-        return not clearance.for_study(state, self._request(state, study_id, record, entry))
+        return clearance.for_study(state, self._request(state, study_id, record, entry))
 
     def may_be_private(
         self, state: StateReader, study_id: bytes, record: bytes, entry: RecordEntry, source: Resource

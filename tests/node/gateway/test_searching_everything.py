@@ -12,10 +12,11 @@ from caretrace.protocol.ids import IdKind
 from node.fhir.xml_resources import json_of_xml
 from node.records.deposits import About
 from node.records.record_search import Catalogue
-from tests.node.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, coded, pages, search, store
+from tests.node.gateway.test_searching_by_fhir import OF_SOUTH, PATIENT, coded, pages, result, search, store
 from tests.support.clinical_files import ALLERGIES, FILES, cda, letter, message
-from tests.support.fhir_gateways import DID, LABORATORY, PIA
+from tests.support.fhir_gateways import DID, LABORATORY, PIA, code_of
 from tests.support.provisions import provision
+from tests.support.stored import damage_row
 
 MEDICINE = {"medicationCodeableConcept": coded("1"), "effectiveDateTime": "2026-01-10", "status": "completed"}
 FACTS = {
@@ -214,3 +215,32 @@ async def test_a_sender_is_told_that_the_patient_of_a_document_was_not_compared(
     )
 
     assert "was not compared" in made.headers["x-caretrace-warning"]
+
+
+async def test_a_search_names_a_withheld_letter_that_may_hold_the_wanted_type(south, nodes, deposit):
+    await deposit(cda(body="<section><title>Medikation</title></section>").encode(), "document")
+    await nodes["north"].closures.freeze(PIA.key, None)
+
+    answer = await south.ask("ito", "GET", f"/MedicationStatement?patient={DID['value']}", status=403)
+
+    assert code_of(answer) == "file.frozen"
+    assert await search(south, "AllergyIntolerance") == []
+
+
+@pytest.mark.parametrize("lost", ["the report", "the links"])
+async def test_results_that_may_belong_to_an_excluded_report_are_no_empty_answer(north, south, nodes, chain, lost):
+    node = nodes["north"]
+    report = {"resourceType": "DiagnosticReport", "subject": PATIENT} | FACTS["DiagnosticReport"][2]
+    _, part = await store(north, result(1, "2026-01-01"), result(2, "2026-01-10"))
+    backup = dict(node.store.rows())
+    (excluded,) = await store(north, report | {"result": [{"reference": f"Observation/{part}"}]})
+    exclude(chain, records=(IdKind.RECORD.parse(excluded),))
+    if lost == "the report":
+        node.store.change(dict.fromkeys(dict(node.store.rows())) | backup)
+    else:
+        damage_row(node.store.place, node.data_keys._known(b"wholes " + PIA.key))
+
+    answer = await south.ask("ito", "GET", f"/Observation?patient={DID['value']}", status=500)
+
+    assert code_of(answer) == "record.damaged"
+    assert "the custodian has lost data" in answer["issue"][0]["diagnostics"]

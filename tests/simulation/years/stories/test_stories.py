@@ -72,7 +72,7 @@ MEETINGS = {
 MEETINGS_WITH_READS = {
     "a successor finds a restored file": "declare_treatment restore merge_hospital get_key",
     "a new number finds a restored file": "declare_treatment restore correct_number get_key",
-    "a record in doubt is listed": "get_key exclude_record restore admit add_entry",
+    "lists and searches name a record in doubt": "get_key grant exclude_record restore admit add_entry",
 }
 
 
