@@ -37,7 +37,6 @@ from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
 from caretrace.protocol.codes import EMERGENCY_ROLES
 from caretrace.protocol.declaring import DECLARED, StateReader
 from caretrace.protocol.record import ReleaseLabels, ReleaseRecord, release_preimage
-from caretrace.protocol.refusals import refusal_of
 from caretrace.protocol.signatures import SignatureError, verify_signature
 from caretrace.protocol.study import EXPORT_SINCE
 from caretrace.protocol.treatment import BY_CLAIM
@@ -67,7 +66,7 @@ from node.member.custodian import (
 from node.member.peer_service import RAW, PeerService
 from node.member.threads import in_thread
 from node.member.together import Batcher, Gathering, all_at_once, both
-from node.records.clearance import DENIED, Clearance, RecordClearance
+from node.records.clearance import DENIED, Clearance, RecordClearance, words_for
 from node.records.content_kinds import ContentKind, kind_of_blob
 from node.records.expected_permits import ExpectedPermits, expect_permits
 from node.records.held_records import Knowledge, find_label_key
@@ -460,12 +459,15 @@ class Gatekeeper:
         await self.be_ready(request.height)
         access = request.access
         async with self._turn(access):
+            writes = self._data_keys.store.writes
             place = await self._asked_for(peer, access)
             held = self._permitted(peer, access, self._foreseen(), place, is_view=is_view)
             prepared = await in_thread(prepare, held, reads_only=True)
             if self._begin_serving([access]):
                 await self._serve(ServeAccess(access))
-            # Check again: meanwhile a revocation may have arrived, or the permit may have expired.
+            # Check again: meanwhile a revocation or a freeze may have arrived, or the permit may have expired.
+            if writes != self._data_keys.store.writes:
+                place = await self.find(held.access.record)
             held = self._permitted(peer, access, self._foreseen(), place, is_view=is_view)
         if await self._log_repeats([access]):
             raise _not_logged()
@@ -484,6 +486,7 @@ class Gatekeeper:
         if len({permit.requester for permit in permits}) > 1:
             raise WithheldError("access.not_alike", "these permits are of several readers; ask for each by itself")
         async with self._turn(request.accesses[0]):
+            writes = self._data_keys.store.writes
             with self._gathering.preparing():
                 opened, withheld = await self._prepare(
                     peer, request.accesses, room_bytes if request.with_contents else 0
@@ -497,6 +500,11 @@ class Gatekeeper:
             else:
                 unserved, seals = await serve(), {}
             withheld |= unserved
+            # Any write during that wait may be a freeze or an objection.
+            if writes != self._data_keys.store.writes:
+                records = {access: each.held.access.record for access, each in opened.items()}
+                opened, closed = _fitting(await self._open_all(peer, records, self._foreseen(), opened), room_bytes)
+                withheld |= closed
             released = self._release_all(peer, opened, withheld, seals)
             if unlogged := await self._log_repeats([read.access for read in released.reads]):
                 others = {read.access: opened[read.access] for read in released.reads if read.access not in unlogged}
@@ -730,7 +738,7 @@ class Gatekeeper:
         if code := why_withheld(state, access, record, now_ms):
             raise WithheldError(code, "the permit is no longer valid")
         if code := place.clearance.for_permit(state, access, now_ms):
-            raise WithheldError(code, _DENIED_BY_MORE if code == DENIED else refusal_of(code).words)
+            raise WithheldError(code, _DENIED_BY_MORE if code == DENIED else words_for(code))
         known = place.clearance.known
         if access.study and not is_view and not may_have_names(state, access, record, now_ms // 1000, known):
             raise _view_only()

@@ -454,6 +454,23 @@ async def test_a_group_that_was_opened_and_served_early_stays_shut_after_a_freez
     assert '"match"' not in answer
 
 
+@pytest.mark.parametrize("chain", [4], indirect=True)
+async def test_a_freeze_while_the_serving_is_agreed_keeps_a_group_shut(
+    owed, north, south, chain, nodes, monkeypatch
+) -> None:
+    await file(north, await north.create_patient("N-1"), range(3))
+    chain.grant(PIA, OF_SOUTH)
+    get, serve = await login(south), nodes["north"].gatekeeper._serve_all
+
+    async def with_freeze(accesses: Any) -> Any:
+        await nodes["north"].closures.freeze(PIA.key, None)
+        return await serve(accesses)
+
+    monkeypatch.setattr(nodes["north"].gatekeeper, "_serve_all", with_freeze)
+
+    assert code_of((await get(SEARCH)).json()) == "file.frozen"
+
+
 async def request_of_ben(north: Hospital, chain: LiveChain, count: int) -> Transaction:
     names, ben = await file(north, await north.create_patient("N-1"), range(count)), Actor("ben")
     chain.enrol(ben)
