@@ -1,12 +1,13 @@
 """Writes what a consent or an exclusion does: as a sentence, as a row of ``consent list``, and as a tree."""
 
+import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import msgspec
 from msgspec import structs
 
-from caretrace.answers.consent import Consent, Provision
+from caretrace.answers.consent import Consent, Provision, ReadCheck
 from caretrace.client.http import Hex, part_of
 from caretrace.client.lookup import ask
 from caretrace.client.session import Session
@@ -21,6 +22,8 @@ from cli.summary import counted, listed, when
 CONSENT_COLUMNS = ["CONSENT", "STATUS", "EFFECT", "TO", "PURPOSE", "CATEGORY", "LIMITS", "UNTIL", "USES"]
 _CODES = ("purposes", "categories", "actions")
 _VERBS = {"share": "keep copies of"}
+_DECIDED_BY = re.compile(r"([cx]-\w+), (?:the consent itself|(provision [\d.]+)), ([^:]+): (?:permit|deny)(?:; .*)?")
+"""A node's explanation of a check: the rule, the provision in it, what that does, and its conditions as codes."""
 
 
 class _Clause(NamedTuple):
@@ -227,6 +230,42 @@ def provision_tree(wallet: Wallet, provision: Provision, name: str, depth: int =
         for number, each in enumerate(provision.provisions, start=1)
     ]
     return "\n".join(lines)
+
+
+def provision_outline(wallet: Wallet, kind: str, provision: Provision, path: tuple[int, ...] = ()) -> str:
+    """Show the provisions of a consent or an exclusion in words, under the numbers that a check names."""
+    verb, effect = ("permit", "permit") if kind == "consent" else ("forbid", "deny")
+    subject = f"Within that, provision {'.'.join(map(str, path))}" if path else f"The {kind}"
+    period, days = provision.period, provision.days
+    conditions = {
+        "who": [_grantee_words(wallet, each) for each in grantees(provision)],
+        "to": provision.actions,
+        "for": [PURPOSES.get(each, each) for each in provision.purposes],
+        "categories": provision.categories,
+        "records labelled": provision.tags and _label_names(provision),
+        "records": [*map(short, provision.records)],
+        "records from": days.start,
+        "records up to": days.end,
+        "from": period.start and when(period.start),
+        "until": period.end and when(period.end),
+    }
+    margin = "  " * len(path)
+    stated = facts((f"{margin}  {name}", value or None) for name, value in conditions.items())
+    heading = f"{margin}{subject} {f'{verb}s' if provision.effect == effect else f'does not {verb}'}"
+    lines = [f"{heading}:\n{stated}" if stated else f"{heading} access."]
+    lines += [provision_outline(wallet, kind, each, (*path, at)) for at, each in enumerate(provision.provisions, 1)]
+    return "\n".join(lines)
+
+
+def check_reasons(session: Session, decided: ReadCheck) -> dict[str, object]:
+    """Say which rule decides a check, and what it says. Any other explanation stays in the node's words."""
+    found = _DECIDED_BY.fullmatch(decided.because or "")
+    if not found:
+        return {"why": decided.because or decided.message}
+    rule, provision, effect = found.groups()
+    name = f"the {'exclusion' if IdKind.EXCLUSION.is_id(rule) else 'consent'} {rule}"
+    subject = f"{provision} of {name}" if provision else name
+    return {"why": f"{subject} {effect}", "it says": sentence_about(session, rule)}
 
 
 def _criteria(wallet: Wallet, provision: Provision) -> Iterable[tuple[str, object]]:

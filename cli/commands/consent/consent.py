@@ -50,7 +50,16 @@ from caretrace.protocol.consent import (
 from caretrace.protocol.ids import IdKind, consent_or_exclusion
 from cli.command import Answer, Noun, read_input
 from cli.commands.outbox import calls_table
-from cli.consent_text import CONSENT_COLUMNS, category_words, consent_row, consent_sentence, provision_tree, status_of
+from cli.consent_text import (
+    CONSENT_COLUMNS,
+    category_words,
+    check_reasons,
+    consent_row,
+    consent_sentence,
+    provision_outline,
+    provision_tree,
+    status_of,
+)
 from cli.layout import facts, purpose_words, short, table, to_the_second
 from cli.lookup import HOSPITAL_ENDS_SINCE, actor, people_in, with_names, with_others_in_force
 from cli.options import FILE, OnePerson, any_case, concerned, reading, restricting, signing, writing
@@ -243,7 +252,10 @@ def show(session: Session, consent_id: str, form: str) -> Answer:
         status = status_of(shown)
         sentence = f"This {shown.kind} is {status}. It says: {consent_sentence(wallet, shown)}"
         details = [short(found), f"made {when(shown.time)}", f"ended {when(shown.ended)}" if shown.ended else ""]
-        body = provisions if shown.provision.provisions or shown.provision.records else ""
+        if shown.kind == "exclusion" and not shown.emergency:
+            details.append("does not apply in emergencies")
+        root = shown.provision
+        body = provision_outline(wallet, shown.kind, root) if root.provisions or root.records else ""
         return Summary(sentence, details, body, Mark.GOOD if status == "active" else Mark.WARNING)
 
     return Answer(fields, f"{facts((pairs | {'status': status_of(shown)}).items())}\n\n{provisions}").summarised(
@@ -293,7 +305,7 @@ def check(
             PURPOSES.get(question.purpose, "the study"),
         )
         sentence = f"{reader} {'could' if is_permitted else 'could not'} read {short(question.record)} for {why} now."
-        about = {"why": decided.because or decided.message, "ground": decided.ground, "try": text.get("hint")}
+        about = check_reasons(session, decided) | {"ground": decided.ground, "try": text.get("hint")}
         body = facts((name, value or None) for name, value in about.items())
         return Summary(sentence, [] if is_permitted else [decided.code], body, Mark.GOOD if is_permitted else Mark.BAD)
 
