@@ -27,6 +27,8 @@ _NO_MORE_WORDS = r"(?![^']*(?:[,.] |; (?!caretrace )|\.$))"
 _BEFORE_COMMAND = re.compile(r"(?:^ *|(?<=:) |(?<=\brun) )(?=(?:caretrace|kill|sh) [a-z$/]" + _NO_MORE_WORDS + ")")
 """Finds a command at the end of a line, but none that a sentence goes on after."""
 _SETTING = re.compile(r'\w+ = ["{\[]')
+_TYPED_NUMBER = "urn:caretrace:patient-number|"
+"""A node puts this before a number that was typed without a system."""
 _ID_SHOWN = 12
 _WRAPPED_MIN = 16
 """A column is never wrapped narrower than this."""
@@ -134,8 +136,10 @@ def code_words(code: str) -> str:
 
 
 def number_words(number: str) -> str:
-    """Return a patient's number. If ``is_brief``, the id of a Patient resource is written as people type it."""
-    return f"Patient/{number[1:]}" if is_brief() and number.startswith("|") else number
+    """Return a patient's number. If ``is_brief``, one without a real system is written as people type it."""
+    if not is_brief():
+        return number
+    return f"Patient/{number[1:]}" if number.startswith("|") else number.removeprefix(_TYPED_NUMBER)
 
 
 def with_short_ids(text: str) -> str:

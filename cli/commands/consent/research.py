@@ -33,7 +33,7 @@ from cli.commands.study.study import (
     signer_option,
     ward_of,
 )
-from cli.commands.study.terms import duo_options, duo_term, duo_words, mondo_term
+from cli.commands.study.terms import duo_cell, duo_options, duo_term, duo_words, mondo_term
 from cli.layout import facts, printable, table
 from cli.options import OnePerson, any_case, concerned, restricting, signing, writing
 from cli.sealed_research import (
@@ -214,7 +214,9 @@ def show_rule(session: Session, who: str) -> Answer:
         f"\n\n{facts({'study': each.study, **its}.items())}" for each, its in zip(studies, described, strict=True)
     )
     columns = ["STUDY", "VERSION", "BECAUSE THE RULE PERMITS"]
-    rows: list[list[object]] = [[each.study, each.version, each.reason and each.reason.permission] for each in studies]
+    rows: list[list[object]] = [
+        [each.study, each.version, each.reason and duo_cell(each.reason.permission)] for each in studies
+    ]
     text = facts(fields["rule"].items()) if rule else "no research rule"
     terms = _terms(session, rule) if rule else ""
     sentence = (

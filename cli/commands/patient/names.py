@@ -104,9 +104,10 @@ def name(
 
     def summary() -> Summary:
         patient = found.patient and session.wallet.shown(found.patient)
-        brief = {"born": found.birth_date, "address": found.address, "number": found.number, "patient": patient}
+        known = number_words(found.number or "")
+        brief = {"born": found.birth_date, "address": found.address, "number": known, "patient": patient}
         body = facts((title, value or None) for title, value in brief.items())
-        return Summary(f"This node knows the patient as {found.name or found.number}.", body=body)
+        return Summary(f"This node knows the patient as {found.name or known}.", body=body)
 
     return Answer(stored, facts([("name", found.name), *about.items()])).summarised(summary)
 
@@ -131,7 +132,14 @@ def find(session: Session, words: tuple[str, ...], born: str, everywhere: bool) 
     found, _ = ask(session, FIND_PATIENTS, search)
     columns = ["NAME", "BORN", "NUMBER", "DID", "EXACT", *["HOSPITAL"] * everywhere]
     rows = [
-        [each.name, each.birth_date, each.number, each.patient, each.exact, *[each.member] * everywhere]
+        [
+            each.name,
+            each.birth_date,
+            number_words(each.number or ""),
+            each.patient,
+            each.exact,
+            *[each.member] * everywhere,
+        ]
         for each in found.patients
     ]
     fields = {"patients": msgspec.to_builtins(found.patients), "unanswered": found.unanswered}
@@ -161,7 +169,7 @@ def forget(session: Session, number: str, who: str | None, access_log: bool, yes
     if access_log:
         return _forget_with_log(session, wish, is_confirmed=yes)
     done, fields = ask(session, FORGET_NAME, wish)
-    numbers = printable(", ".join(done.numbers))
+    numbers = printable(", ".join(map(number_words, done.numbers)))
     removed = [f"name, birth date and address under {numbers}"] if numbers else []
     removed += ["the e-mail address"] if done.mail else []
     what = ", and ".join(removed)
@@ -218,7 +226,7 @@ def searches(session: Session, number: str | None, first: datetime | None, last:
             ", ".join(filter(None, (each.number, each.name, each.birth_date, each.patient)))
             or "(forgotten)" * each.forgotten,
             each.everywhere,
-            " ".join(each.found) or "nobody",
+            " ".join(map(number_words, each.found)) or "nobody",
         ]
         for each in found.searches
     ]
@@ -456,6 +464,6 @@ def show_number(session: Session, number: str) -> Answer:
         shown = session.wallet.shown
         brief = [[each.time, shown(each.from_), shown(each.to), each.by, each.reason] for each in trace.moves]
         body = table(["MOVED", "FROM", "TO", "BY", "REASON"], brief, moves)
-        return Summary(f"{trace.number} belongs to {shown(trace.patient)}.", [trace.patient], body, None)
+        return Summary(f"{number_words(trace.number)} belongs to {shown(trace.patient)}.", [trace.patient], body, None)
 
     return Answer(fields, f"{facts([('patient', trace.patient)])}\n\n{moves}").summarised(summary)

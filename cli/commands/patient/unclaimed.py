@@ -36,7 +36,7 @@ from caretrace.protocol.people import FinishRecovery, IdentityEvidence
 from caretrace.protocol.transaction import LIFETIME_S_MAX, sign_body
 from cli.command import Answer, Verb
 from cli.commands.key import give_key
-from cli.layout import facts, printable, table
+from cli.layout import facts, number_words, printable, table
 from cli.options import FILE, any_case, reading, signing, user_name
 from cli.summary import Summary, counted
 from cli.writing import answer, awaiting_second, confirm_second, write
@@ -73,7 +73,7 @@ def object_to_file(session: Session, number: str, withdraw: bool) -> Answer:
     A claim of the file does not end the objection.
     """
     done, fields = ask(session, CHANGE_OBJECTION, ObjectionChange(number, withdraw, user_name()))
-    text = f"{'withdrawn' if withdraw else 'noted'} for {printable(done.number)}"
+    text = f"{'withdrawn' if withdraw else 'noted'} for {printable(number_words(done.number))}"
     if withdraw:
         note = ""
     elif done.unclaimed:
@@ -94,7 +94,7 @@ def object_to_file(session: Session, number: str, withdraw: bool) -> Answer:
 def objections(session: Session) -> Answer:
     """List the numbers of the patients who want no file without a key."""
     found, fields = ask(session, OBJECTIONS, NoQuestion())
-    rows = [[each.number, each.time, each.by] for each in found.objections]
+    rows = [[number_words(each.number), each.time, each.by] for each in found.objections]
     return Answer(fields, table(["NUMBER", "NOTED", "BY"], rows, "nobody has objected")).listing(
         rows, f"This hospital has noted {counted(len(rows), 'objection')}."
     )

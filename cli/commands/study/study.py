@@ -65,7 +65,7 @@ from caretrace.protocol.study import (
     approval_digest,
 )
 from cli.command import Answer, Noun
-from cli.commands.study.terms import duo_options, duo_term, duo_words, mondo_term
+from cli.commands.study.terms import duo_cell, duo_options, duo_term, duo_words, mondo_term
 from cli.layout import facts, short, table
 from cli.options import FILE, OnePerson, concerned, reading, restricting, signing, writing
 from cli.sealed_research import (
@@ -384,13 +384,18 @@ def list_studies(session: Session, limit: int) -> Answer:
     """List studies, the newest first."""
     found = list(islice(all_studies(session), limit))
     rows = [
-        [each.study, each.status, each.member, each.version, each.permission, each.categories, each.end, each.title]
+        [
+            *(each.study, each.status, each.member, each.version),
+            *(duo_cell(each.permission), each.categories, each.end, each.title),
+        ]
         for each, _ in found
     ]
     columns = ["STUDY", "STATUS", "MEMBER", "VERSION", "PERMISSION", "CATEGORIES", "END", "TITLE"]
+    # Without a title, only the permission says what a study is about.
+    minor = ["VERSION", "CATEGORIES", *["PERMISSION"] * any(each.title for each, _ in found)]
     return Answer(
         {"studies": [fields for _, fields in found]},
-        table(columns, rows, "no studies", minor=("VERSION", "CATEGORIES", "PERMISSION")),
+        table(columns, rows, "no studies", minor=minor),
     ).listing(rows, f"Found {counted(len(rows), 'study', 'studies')}.")
 
 

@@ -12,6 +12,7 @@ from caretrace.protocol.study import (
     PERMISSIONS,
     TERMS,
 )
+from cli.layout import is_brief
 from cli.options import with_options
 
 _SHORT = {short: code for code, (short, _) in TERMS.items()}
@@ -56,6 +57,11 @@ def duo_words(term: str) -> str:
     """Return what a DUO term means. It begins with its code, as in ``DUO:0000006 HMB``; an unknown one stays."""
     known = TERMS.get(term.partition(" ")[0])
     return known[1] if known else term
+
+
+def duo_cell(term: str) -> str:
+    """Return a DUO term for a table that pipes get too: in words only if ``is_brief``."""
+    return duo_words(term) if is_brief() else term
 
 
 def mondo_term(text: str) -> str:
