@@ -101,6 +101,17 @@ _BRIEF = {
     "PURPOSE": "for {}",
     "CONSENT": "({})",
 }
+_ACTION_WORDS = {
+    "answer": "answer a request for consent",
+    "ask": "ask for consent",
+    "emergency": "open emergency",
+    "exclude": "set exclusion",
+    "grant": "grant consent",
+    "receive": "confirm receipt",
+    "review": "review emergency",
+    "revoke": "revoke consent",
+}
+"""For actions whose names do not say what they are about."""
 OF_PATIENT = ("TIME", "ACTOR", "MEMBER", "ACTION", "RECORD", "CATEGORY", "PURPOSE", "CONSENT", "OUTCOME", "TX")
 OF_PRACTITIONER = ("TIME", "ACTION", "PATIENT", "RECORD", "CATEGORY", "PURPOSE", "OUTCOME", "TX")
 OF_FINDINGS = ("WHAT", "TIME", "ACTOR", "MEMBER", "ACTION", "PATIENT", "ABOUT", "PURPOSE", "OUTCOME", "TX")
@@ -142,9 +153,13 @@ def _brief_row(cells: dict[str, object]) -> list[object]:
     """Put all cells of a line into four columns, which fit a terminal."""
     said = {name: str(value) for name, value in cells.items() if value not in (None, "", "-")}
     who = dict.fromkeys(said[name] for name in ("ACTOR", "MEMBER") if name in said)
-    what = " ".join(form.format(said[name]) for name, form in _BRIEF.items() if name in said)
+    action = said.get("ACTION", "")
+    forms = _BRIEF | {"ACTION": _ACTION_WORDS.get(action, "{}")}
+    if not said.keys() & {"RECORD", "ABOUT"}:
+        forms["PATIENT"] = "{}" if action == "register patient" else "(patient {})"
+    what = " ".join(form.format(said[name]) for name, form in forms.items() if name in said)
     result = said.get("OUTCOME", "ok")
-    what += "" if result in ("ok", said.get("ACTION")) else f": {result}"
+    what += "" if result in ("ok", action) else f": {result}"
     return [said.get("TIME", "")[:16], ", ".join(who), what, cells.get("TX")]
 
 
