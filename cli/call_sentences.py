@@ -16,8 +16,8 @@ from cli.lookup import with_names
 from cli.summary import Summary, counted, when
 
 SENTENCES = {
-    "access.ask": "{patient} has your request, and can answer it for 14 days.",
-    "access.emergency": "An emergency is open for {patient}. The patient and the hospitals are informed.",
+    "access.ask": "Your request is on the ledger. {patient} can answer it for 14 days.",
+    "access.emergency": "An emergency is open for {patient}. The patient's trail shows it.",
     "access.review": "The emergency is found {verdict}.",
     "access.vouch": "{practitioner} may open one emergency for {patient} within 15 minutes.",
     "consent.answer": "The request is granted.",

@@ -19,7 +19,7 @@ from caretrace.operations.node import BLOCKS, STATUS, BlocksQuestion
 from caretrace.operations.operation import NoQuestion
 from caretrace.protocol.versions import FOUNDING, RELEASED
 from cli.command import Answer, Verb, safe_text, show, text_of, wants_json
-from cli.layout import facts, field_words, is_terminal, table
+from cli.layout import facts, field_words, is_brief, is_terminal, table
 from cli.options import reading
 from cli.session import home_of_node
 from cli.summary import Mark, Summary, ago, counted, listed, marked, when
@@ -74,7 +74,8 @@ def peer_table(peers: Sequence[Peer]) -> str:
         ]
         for each in peers
     ]
-    return table(["PEER", "CONNECTED", "HEIGHT", "LATENCY MS", "RELEASE", "PROTOCOL", "WHY NOT"], rows, "no peers")
+    protocol = "MAX PROTOCOL" if is_brief() else "PROTOCOL"
+    return table(["PEER", "CONNECTED", "HEIGHT", "LATENCY MS", "RELEASE", protocol, "WHY NOT"], rows, "no peers")
 
 
 def _summary(session: Session, found: Status, fields: Json) -> Summary:

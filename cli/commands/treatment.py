@@ -21,7 +21,7 @@ from caretrace.protocol.consent import Exclude, ExclusionSet, Provision
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.treatment import TREATMENT_DAYS_MAX, Reason
 from cli.command import Answer, Noun
-from cli.layout import facts, table
+from cli.layout import facts, is_terminal, table
 from cli.options import OnePerson, any_case, concerned, reading, restricting
 from cli.summary import Mark, Summary, counted, when
 from cli.times import END, MOMENT
@@ -72,7 +72,7 @@ def end(session: Session, who: str) -> Answer:
     """End the treatment of a patient at the node's member now, or cancel a planned one."""
     done, fields = ask(session, END_TREATMENT, TreatmentToEnd(find_did(session, who)))
     note = "" if done.changed else f"{done.member} had no treatment of this patient."
-    sentence = f"{done.member} does not treat {session.wallet.shown(done.patient)} now."
+    sentence = f"{done.member} has no declared treatment of {session.wallet.shown(done.patient)} now."
     return Answer(fields, facts(fields.items()), note).summarised(lambda: Summary(sentence))
 
 
@@ -117,4 +117,6 @@ def object_to(session: Session, member: str, who: str) -> Answer:
     note = (
         "Their clinicians may now lack facts that matter for your care. To undo this: caretrace consent end-exclusion"
     )
+    if is_terminal():
+        note = f"In an emergency, their clinicians can still read your records.\n{note}"
     return replace(done, note=f"{done.note}\n{note}".strip())

@@ -18,6 +18,7 @@ from node.config import parse_config
 from tests.support.ehr_events import MRN, audit_event
 from tests.support.operated_nodes import Operated, operated
 from tests.support.program import answer_of, caretrace
+from tests.support.terminal import on_screen
 
 SOURCES = f"""
 [log_sources.ehr]
@@ -83,6 +84,14 @@ def test_a_number_with_separators_of_thousands_is_named_if_the_log_has_it_withou
     answers = [take(hospital, extract(each, 1), "--source", "ehr", "--dry-run") for each in numbers]
 
     assert [each["shortened"] for each in answers] == [1, 1, 1, 0, 0]
+
+
+def test_a_dry_run_says_first_that_it_is_one(hospital: Operated) -> None:
+    (file := hospital.folder / "tried").write_bytes(extract("8", 1, 2))
+
+    screen = on_screen(hospital, f"audit import {file} --source ehr --dry-run --node north")
+
+    assert screen.startswith("✓ Dry run: read 2 lines from")
 
 
 def test_a_dry_run_needs_no_running_node(tmp_path: Path) -> None:

@@ -15,6 +15,7 @@ from tests.support.hospitals import content_of
 from tests.support.operated_nodes import Operated
 from tests.support.provisions import provision
 from tests.support.stored import store_in
+from tests.support.terminal import on_screen
 from tests.support.told import holder
 
 VERIFY = ("vault", "verify", "--node", "north")
@@ -94,5 +95,6 @@ def test_records_that_were_refused_late_are_listed_and_then_registered_or_destro
 
     assert (listed["record"], listed["patient"]) == (IdKind.RECORD.id(accepted.record), encode_did(pia.key))
     assert (listed["code"], left) == ("record.not_permitted", [])
+    assert on_screen(network, "vault refused --retry --node south").startswith("The node resubmits any records")
     kept = network.ask("vault", "verify", "--node", "south")
     assert (kept["ok"], kept["records"], len([*south.data_keys.records()])) == (True, *[int(option == "--retry")] * 2)

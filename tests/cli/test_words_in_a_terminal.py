@@ -11,6 +11,8 @@ from caretrace.client.errors import CareTraceError, Exit
 from cli import command, layout, questions
 from cli.command import CommandError
 from cli.commands.audit import verify_log
+from cli.commands.setup import setup
+from cli.commands.study.terms import duo_cell
 from cli.trail_forms import outcome
 from tests.support.operated_nodes import Operated, operated
 from tests.support.terminal import on_screen
@@ -141,6 +143,7 @@ def test_all_disclosures_name_each_exemption_once(network: Operated) -> None:
     [
         ("product stock", "The stock is empty."),
         ("product rights", "The members have assigned 0 company prefixes. regulators: nobody"),
+        ("officer signatures", "Found 0 signatures made at the pages for staff in this period."),
         ("study boards", "The network has 0 ethics boards."),
     ],
 )
@@ -184,6 +187,7 @@ def test_trails_name_actions_and_refusals_in_words(network: Operated) -> None:
         for code in ("add-record", "register-patient", "consent.denied"):
             assert (code in screen, code in piped) == (False, True)
         assert "add record" in screen
+    assert "register patient pia" in screen
 
 
 def test_an_export_tells_erased_records_from_missing_ones(network: Operated) -> None:
@@ -200,3 +204,65 @@ def test_an_export_tells_erased_records_from_missing_ones(network: Operated) -> 
     assert "is not proved complete" in screen
     assert "could not be fetched" not in screen
     assert "the missing records cannot be fetched" in network.run(*line.split()).stderr
+
+
+def test_a_check_names_the_provision_that_a_consent_shows(network: Operated) -> None:
+    (file := network.folder / "note").write_text("note")
+    of_pia = ("--patient", "pia", "--node", "north")
+    record = network.ask("record", "add", str(file), "--category", "note", *of_pia)["record"]
+    consent = network.ask("consent", "grant", "--to", "ben", "--purpose", "TREAT", "--except", "note", *of_pia)[
+        "consent"
+    ]
+    check = f"consent check --to ben --record {record} --purpose TREAT --as pia --node north"
+    narrowed, piped = words(on_screen(network, check)), network.run(*check.split()).stdout
+    exclusion = network.ask("consent", "exclude", "--to", "south", "--except", "imaging", *of_pia)["exclusion"]
+
+    granted, excluded = (
+        words(on_screen(network, f"consent show {each} --node north")) for each in (consent, exclusion)
+    )
+
+    assert f"why provision 1 of the consent {consent[:12]} leaves it out" in narrowed
+    assert "it says ben may read pia's records for treatment" in narrowed
+    assert f"why the exclusion {exclusion[:12]} " in words(on_screen(network, check))
+    assert "permits: who ben to read for treatment Within that, provision 1 does not permit: categories note" in granted
+    assert "does not apply in emergencies The exclusion forbids: who south" in excluded
+    assert excluded.endswith("provision 1 does not forbid: categories imaging")
+    assert "deny; category note" in piped
+    assert "but 1: deny" in network.run("consent", "show", consent, "--node", "north").stdout
+
+
+def test_a_number_is_shown_as_it_was_typed(shared: Operated) -> None:
+    for line in ("name 4799 --family Lind --born 3.2.1950", "find 4799", "searches", "forget 4799"):
+        screen = on_screen(shared, f"patient {line} --node north")
+        assert ("4799" in screen, "urn:" in screen) == (True, False), line
+    assert (
+        "|4799"
+        in shared.run("patient", "name", "4799", "--family", "Lind", "--born", "3.2.1950", "--node", "north").stdout
+    )
+
+
+def test_an_objection_to_a_treatment_says_that_emergencies_stay_possible(
+    network: Operated, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("cli.commands.treatment.is_terminal", lambda: True)
+
+    assert (
+        "In an emergency" in network.run("treatment", "object", "south", "--patient", "pia", "--node", "north").stderr
+    )
+
+
+@pytest.mark.usefixtures("_terminal")
+def test_a_table_has_a_duo_term_in_words_only_in_a_terminal() -> None:
+    assert duo_cell("DUO:0000042 GRU") == "general research use"
+    with layout.for_a_file():
+        assert duo_cell("DUO:0000042 GRU") == "DUO:0000042 GRU"
+
+
+@pytest.mark.usefixtures("_terminal")
+def test_setup_keeps_the_command_that_stops_the_node_in_one_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(setup.Background, "of_node", lambda _: Mock(words=list))
+    home = Path("/srv", "hospital" * 8)
+
+    shown = setup._apply(Mock(service=None, home=Mock(path=home))).text
+
+    assert f"  caretrace stop --home {home}" in shown.splitlines()

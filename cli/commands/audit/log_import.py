@@ -121,7 +121,7 @@ def import_log(session: Session, file: Path, source: str | None, dry_run: bool) 
         notes.append(f"no patient will see {unplaced} of the events: {UNPLACED}. Let the source name the patient.")
     exit_code = Exit.USAGE if failed else Exit.ERROR if report.refused else Exit.OK
     note = "\n".join(filter(None, [*dict.fromkeys(notes), forms_note(sender.shortened), *failed]))
-    sentence = f"Tried {file}." if dry_run else f"Imported {counted(report.lines, 'line')} from {file}."
+    sentence = f"{'Dry run: read' if dry_run else 'Imported'} {counted(report.lines, 'line')} from {file}."
     return Answer(fields | {"unreadable": failed}, "\n\n".join(filter(None, parts)), note, exit_code).headed(
         sentence, Mark.GOOD
     )

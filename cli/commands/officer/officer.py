@@ -708,6 +708,8 @@ def signatures(session: Session, **asked: Any) -> Answer:
         [_time(each.time), each.name, each.sub, each.office, each.method, each.transaction] for each in found.signatures
     ]
     text = table(("TIME", "WHO", "ACCOUNT", "OFFICE", "CALL", "TRANSACTION"), rows, "nothing was signed")
-    return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more).listing(
-        rows, f"Found {counted(len(rows), 'signature')} of offices."
+    return Answer(fields, text, "there are more: raise --limit, or choose a shorter period" * found.more).said(
+        f"Found {counted(len(rows), 'signature')} made at the pages for staff in this period.",
+        body=text if rows else "",
+        mark=None,
     )

@@ -17,6 +17,7 @@ from cli.commands.doctor import Finding, dials, examine
 from cli.commands.setup.parts import Setup, set_address, set_audit, set_ehr, set_login
 from cli.founding.newcomer import await_readiness, session_with
 from cli.home import home_option
+from cli.layout import is_terminal
 from cli.options import FOLDER, Function, with_options
 from cli.questions import say
 from cli.service import Background, home_and_service
@@ -110,7 +111,13 @@ def _apply(run: Setup) -> Answer:
     restarts = bool(run.service or node.words())
     fields: dict[str, object] = {"home": str(home.path), "url": url or None, "restarted": restarts}
     if not restarts:
-        steps = [f"Restart the node: caretrace stop {home_option(home.path)}, then start it again."]
+        stop = f"caretrace stop {home_option(home.path)}"
+        # A terminal keeps a command in one line only at the end of a sentence.
+        steps = [
+            f"Stop the node, then start it again: {stop}"
+            if is_terminal()
+            else f"Restart the node: {stop}, then start it again."
+        ]
         steps += [f"Start the gateway: sh {run.gateway.script}"] if url else []
         return Answer(fields | {"findings": []}, Summary(f"The settings of {name} are saved.", steps).text())
     say("Restarting node and gateway.")

@@ -111,7 +111,11 @@ def refused(session: Session, retry: bool, discard: bool) -> Answer:
     found, fields = ask(session, operation, NoQuestion())
     rows = [[each.record, each.patient, each.accepted, each.why] for each in found.records]
     empty = "they are submitted again; those that are refused again return here" if retry else "no refused records"
-    return Answer(fields, table(["RECORD", "PATIENT", "ACCEPTED", "WHY"], rows, empty)).listing(
+    listed = Answer(fields, table(["RECORD", "PATIENT", "ACCEPTED", "WHY"], rows, empty))
+    if retry and not rows:
+        later = "to see whether the ledger refuses them again: caretrace vault refused"
+        return listed.said("The node resubmits any records that were refused.", later, mark=None)
+    return listed.listing(
         rows, f"The ledger has refused {counted(len(rows), 'record')} that this node had accepted.", Mark.WARNING
     )
 
