@@ -234,13 +234,8 @@ class MemberNode:
         self.store = store_in(folder)
         chain.closing.callback(self.store.close)
         self.vault = Vault(BlobFolder(Folder(folder / "vault")), self.store)
-        self.data_keys = DataKeys(
-            self.store,
-            member.encryption_key,
-            self.custodian.encryption_secrets,
-            lambda: version_in_force(chain.kept.state),
-        )
-        kept, clock = chain.kept, chain.wall_ms
+        kept, clock, secrets = chain.kept, chain.wall_ms, self.custodian.encryption_secrets
+        self.data_keys = DataKeys(self.store, member.encryption_key, secrets, lambda: version_in_force(kept.state))
         self.peers = DirectPeers(name)
         self.context = context = chain.context_of(self.custodian, self.peers)
         self.checked = trio.Event()
