@@ -61,7 +61,7 @@ PAT, NUMBER = Actor("pat"), "urn:oid:2.999.1|4712"
 class Merger(Hospitals):
     """North has a home with pia's record. East's node has north's encryption key, as after a restart."""
 
-    def __init__(self, folder: Path, version: int) -> None:
+    def __init__(self, folder: Path, version: int = 3) -> None:
         self.old, self.home = Home(folder / "north"), Home(folder / "east")
         address = "/ip4/127.0.0.1/tcp/4101"
         for home in (self.old, self.home):
