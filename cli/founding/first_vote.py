@@ -5,7 +5,8 @@ organisation keys open, and vote as soon as their nodes run.
 """
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from datetime import datetime
 
 from caretrace.answers.members import Proposal
@@ -33,8 +34,8 @@ _PATIENCE_S = 180.0
 
 def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
     """Start a founder's node, take part in the first votes, and return the answer of its command."""
-    genesis, reasons, has_upgraded = load_genesis(me.home), list[str](), False
-    body = genesis.body
+    genesis, reasons = load_genesis(me.home), list[str]()
+    body, in_force = genesis.body, genesis.body.version
     # Founders who have chosen another version than the usual one keep it.
     versions = range(FOUNDING + 1, RELEASED + 1) if body.version == FOUNDING else range(0)
     if starts:
@@ -42,15 +43,15 @@ def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
         me.start()
         reasons = await_readiness(me.home)
         if versions and not reasons and len(founded.voters) >= genesis.validators.quorum:
-            has_upgraded = _vote(me, founded.voters, versions)
+            in_force = _vote(me, founded.voters, versions)
     state = "is not ready yet" if reasons else "is ready" if starts else "can start"
     sentence = f"{me.card.name} has founded the network with {counted(len(body.members) - 1, 'other')}, and {state}."
     lines = [f"{reason}: caretrace doctor" for reason in reasons]
-    if has_upgraded:
-        lines.append(f"The network follows protocol version {RELEASED}.")
+    if missing := [str(each) for each in versions if each > in_force]:
+        lines.append(f"The founders must still vote for protocol version {', then '.join(missing)}. One proposes:")
+        lines.append(f"  caretrace members propose upgrade {missing[0]} --key {me.organisation_key}")
     elif versions:
-        lines.append(f"The founders must still vote for protocol version {versions[0]}. One of them proposes it:")
-        lines.append(f"  caretrace members propose upgrade {versions[0]} --key {me.organisation_key}")
+        lines.append(f"The network follows protocol version {in_force}.")
     summary = Summary(
         sentence, body="\n".join(lines + me.advice(has_started=starts)), mark=Mark.WARNING if reasons else Mark.GOOD
     )
@@ -62,26 +63,41 @@ def start_founder(me: Newcomer, founded: Founded, *, starts: bool) -> Answer:
         "members": [member.name for member in body.members],
         "organisation_key": str(me.organisation_key),
         "ready": starts and not reasons,
-        "protocol": RELEASED if has_upgraded else body.version,
+        "protocol": in_force,
     }
     return Answer(fields, summary.text(), exit_code=Exit.UNHEALTHY if reasons else Exit.OK)
 
 
-def _vote(me: Newcomer, voters: Sequence[str], versions: Sequence[int]) -> bool:
-    """Propose or approve each version, and wait for it. Return whether the last one is in force."""
+def _vote(me: Newcomer, voters: Sequence[str], versions: Sequence[int]) -> int:
+    """Propose or approve the versions, wait for those that are accepted, and return the version in force.
+
+    All are proposed for the same minute, so the founders wait once. They then begin in consecutive blocks.
+    """
     session, name = session_with(me.home), me.card.name
     votes = name in voters and me.organisation_seed is not None
-    try:
+    proposes, in_force = votes and name == voters[0], versions[0] - 1
+    at_s = -(-(int(time.time()) + _VOTING_S) // _MINUTE_S) * _MINUTE_S
+    accepted: dict[int, Proposal] = {}
+    with _reporting_failure():
         for version in versions:
-            if votes and name == voters[0]:
-                at_s = -(-(int(time.time()) + _VOTING_S) // _MINUTE_S) * _MINUTE_S
+            if proposes:
                 _send(session, me, Propose(Upgrade(version, at_s * 1000).proposed_by(name), None))
-            accepted = _await_decision(session, me, version, votes=votes and name != voters[0])
-            _await_version(session, me, accepted, version, causes_block=votes and name == voters[0])
+            accepted[version] = _await_decision(session, me, version, votes=votes and not proposes)
+    if accepted:
+        with _reporting_failure():
+            newest = max(accepted)
+            _await_version(session, me, accepted[newest], newest, causes_block=proposes)
+            in_force = newest
+    return in_force
+
+
+@contextmanager
+def _reporting_failure() -> Iterator[None]:
+    """Name a failed step of the vote, and go on: the network is founded all the same."""
+    try:
+        yield
     except CareTraceError as error:
         say(f"The change of the protocol version has not finished: {error.message}")
-        return False
-    return True
 
 
 def _await_version(session: Session, me: Newcomer, accepted: Proposal, version: int, *, causes_block: bool) -> None:
