@@ -256,7 +256,7 @@ def _refuse_changes(cluster: Cluster, count: int | None, engine: EngineName | No
     type=click.IntRange(0, NEWEST),
     default=RELEASED,
     show_default=True,
-    help=f"Protocol version of a new network. Programs of release 0.5.0 need {FOUNDING}.",
+    help=f"Protocol version of a new network. For programs of releases 0.5.0 and 0.6.0, choose {FOUNDING}.",
 )
 @click.option(
     "--gateway",

@@ -6,11 +6,11 @@ The state has the version in force. Members vote for the next one with ``members
 
 import re
 
-RELEASED = 4
+RELEASED = 5
 """The newest version whose rules are final."""
 FOUNDING = 3
 """The version with which new networks begin, unless their founders ask for another. Programs of 0.5.0 reject a genesis
-of version 4, but keep working after a vote for it."""
+of a later version, but keep working after a vote for it."""
 NEWEST = 5
 """The newest version that this program knows. Above ``RELEASED`` it is a draft: its rules may still change."""
 FORM = 3

@@ -7,6 +7,7 @@ Of all ledgers that the tests make it keeps as few blocks as show each kind of o
 import json
 import lzma
 import re
+import warnings
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -14,11 +15,14 @@ from typing import Any
 
 import pytest
 
-from storage.schema.block import OUTCOME, Outcome, Refused
-from storage.schema.codec import encode
-from storage.schema.genesis import Genesis
-from storage.schema.transaction import Transaction
 from tests.support.small_ledger import SmallLedger
+
+# Every release has these paths. Newer ones warn that they have moved.
+with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+    from storage.schema.block import OUTCOME, Outcome, Refused
+    from storage.schema.codec import encode
+    from storage.schema.genesis import Genesis
+    from storage.schema.transaction import Transaction
 
 # Ids, times and counts in what a refusal says: they differ from call to call, the words do not.
 VALUES = re.compile(r"[0-9a-f]{8,}|\d+")

@@ -15,7 +15,7 @@ from tests.support.workload import Workload
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-SETTINGS = (("CARETRACE_REGISTER_WITHOUT_KEY", "true"), ("CARETRACE_DRAFT_PROTOCOL", "1"))
+SETTINGS = (("CARETRACE_REGISTER_WITHOUT_KEY", "true"),)
 UPGRADED = ("north", "south", "east")
 VERA = "--given Vera --family Lindqvist --born 5.4.1980"
 

@@ -15,8 +15,6 @@ from tests.support.workload import Workload
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-DRAFT = (("CARETRACE_DRAFT_PROTOCOL", "1"),)
-
 
 def ask(network: RunningNetwork, command: str, exit_code: int = 0) -> Json:
     return network.ask(*command.split(), exit_code=exit_code)
@@ -36,7 +34,7 @@ def test_a_network_upgrades_node_by_node_and_votes_while_people_write_and_read(
         record = old.add_record()
         ask(old, "consent grant --patient pia --as pia --to ben --purpose TREAT --node north")
         old.settle()
-        new = replace(old, program=installed_program(), more=DRAFT)
+        new = replace(old, program=installed_program())
         oldest = replace(old, program=past_release(VERSION_3).program)
 
         def read(ground: str = "--purpose TREAT") -> None:

@@ -525,8 +525,8 @@ def set_treatment_ground(session: Session, ends: bool, signer: Signer) -> Answer
 
 @propose.command(
     "upgrade",
-    example="caretrace members propose upgrade 4 --at 2027-03-01T02:00:00Z --key north-organisation.key\n"
-    "caretrace members propose upgrade 4 --cancel --key north-organisation.key",
+    example="caretrace members propose upgrade 5 --at 2027-03-01T02:00:00Z --key north-organisation.key\n"
+    "caretrace members propose upgrade 5 --cancel --key north-organisation.key",
 )
 @click.argument("version", metavar="VERSION", type=click.IntRange(1, 99))
 @click.option(

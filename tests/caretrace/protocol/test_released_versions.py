@@ -21,11 +21,12 @@ CALLS_SINCE = {
     "product.derive product.dispense/2 product.send_back record.register/4 record.take_back study.count "
     "study.return_results/2 study.withdraw/2 treatment.declare treatment.end",
     4: "study.admit study.register/2",
+    5: "network.propose/3",
 }
 FIRST_CATEGORIES = (
     "laboratory imaging medication condition procedure immunization allergy vital-signs note document genetics device"
 )
-CATEGORIES = dict.fromkeys((0, 1, 2, 3, 4), FIRST_CATEGORIES)
+CATEGORIES = dict.fromkeys((0, 1, 2, 3, 4, 5), FIRST_CATEGORIES)
 
 
 @pytest.mark.parametrize("version", range(RELEASED + 1))
