@@ -234,7 +234,7 @@ def pc() -> Iterator[Browser]:
 
 
 def log_in_at(pc: Browser, machine: Machine, user: str) -> None:
-    pc.command("Network.clearBrowserCookies")
+    pc.forget_logins()
     pc.open(machine.url)
     pc.write("[name=login]", user)
     pc.write("[name=password]", "any")
@@ -339,7 +339,7 @@ def test_norths_privacy_officer_judges_the_emergency(pilot: Pilot, pc: Browser) 
 
 
 def test_a_physician_who_logs_in_at_lemonldap_with_its_defaults_sees_the_allergy(pilot: Pilot, pc: Browser) -> None:
-    pc.command("Network.clearBrowserCookies")
+    pc.forget_logins()
     pc.open(pilot.machines["east"].url)
     pc.write("[name=user]", "dwho")
     pc.write("[name=password]", "dwho")

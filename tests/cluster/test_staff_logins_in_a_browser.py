@@ -287,7 +287,7 @@ def test_a_physician_finds_an_unconscious_patient_of_another_hospital_and_reads_
     chart.write_text(hard_chart())
     network.ask("record", "import", str(chart), "--patient", "otto", "--confirm", "7001", "--node", "south")
     network.settle()
-    pc.command("Network.clearBrowserCookies")
+    pc.forget_logins()
     pc.resize(*LAPTOP)
     pc.open(nodes["north"]["staff_pages"])
     log_in(pc, "Dr Kenji Ito")

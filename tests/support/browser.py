@@ -71,6 +71,11 @@ class Browser:
     def open(self, address: str) -> None:
         self._ask("/url", url=address)
 
+    def forget_logins(self) -> None:
+        """Leave the page, and clear all cookies. An open page would lock itself, and so cancel the next ``open``."""
+        self.open("about:blank")
+        self.command("Network.clearBrowserCookies")
+
     def other_window(self) -> None:
         """Go to the browser's second window, or back to the first. The first call opens it."""
         current, handles = (self._client.get(f"{self._session}/{path}").json()["value"] for path in _WINDOWS)
