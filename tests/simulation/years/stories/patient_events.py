@@ -165,7 +165,9 @@ async def erase(s: Scene) -> None:
 async def close_file(s: Scene) -> None:
     """{s.person} closes the whole file, and has it erased"""
     closed = await s.choose(f"patient close --patient {s.key.did} --yes")
-    s.person.exclusions.append(Exclusion(closed["exclusion"], in_emergencies=True))
+    # A file that is already closed keeps its one exclusion.
+    if closed["exclusion"] not in {each.id for each in s.person.exclusions}:
+        s.person.exclusions.append(Exclusion(closed["exclusion"], in_emergencies=True))
     # Hospitals copy nothing more, not even for the patient.
     s.person.undecided |= {*s.person.numbers}
     for fact in s.world.facts_of(s.person):
