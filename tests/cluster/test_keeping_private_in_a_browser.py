@@ -76,6 +76,20 @@ def test_a_topic_is_withheld_at_every_hospital_until_its_switch_is_turned_off(ne
         read(ward, "condition", "Schizophrenia")
 
 
+def test_a_name_that_is_left_in_the_search_does_not_stop_a_consent_by_code(network: RunningNetwork) -> None:
+    pages = {node["name"]: node["pages"] for node in network.ask("testnet", "status")["nodes"]}
+    with browsing() as phone:
+        sign_in(phone, pages["north"], network, "pia")
+        phone.press("nav a", "Sharing")
+        phone.press("#let-in")
+        phone.press("#grant summary", "by name")
+        phone.write("[name=physician]", "Dr Nobody")
+        phone.write("[name=code]", network.ask("key", "show", "ben")["did"] + "\n")
+        phone.see("#preview", "may read")
+        phone.press("#grant button.main")
+        phone.see("[data-consent]", "may read")
+
+
 def let_in_by_name(phone: Browser) -> None:
     phone.press("nav a", "Sharing")
     phone.press("#let-in")

@@ -69,6 +69,7 @@ function adding(here) {
     codeField('code', words('helpers.code'), { hint: words('helpers.codeHint') }),
     h('fieldset', {}, h('legend', {}, words('helpers.what')),
       SCOPES.map((scope) => several('scopes', scope, words(`scope.${scope}`), scope === 'read'))),
+    h('p', {}, words('helpers.seePrivate')),
     h('fieldset', {}, h('legend', {}, words('letIn.howLong')),
       SPANS.map(([key, days], i) => choice('days', days, words(key), null, i === 1))),
     h('button', { class: 'main wide' }, words('helpers.sign')));

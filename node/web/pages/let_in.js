@@ -110,6 +110,7 @@ export async function show(here) {
     if (!people.has(did)) who.append(choice('who', did, names.person(did).name, names.person(did).about));
     people.set(did, null);
     form.elements.who.value = did;
+    form.elements.physician.value = '';
     chosen.who = did;
     describe();
     say(words('letIn.chosen', { who: names.person(did).name }));
