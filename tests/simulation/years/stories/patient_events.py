@@ -204,3 +204,8 @@ async def change_hospital(s: Scene) -> None:
     """{s.person} makes west their hospital"""
     await s.town.do(f"patient choose-hospital --as {s.key.signer}", "west")
     s.person.keys[s.person.home] = replace(s.key, node="west")
+    if s.person.is_in_study:
+        # The command advises this: only the former hospital can open the rule.
+        s.remarks.append("and permits research again")
+        await s.town.network.settle()
+        await s.choose("consent research set --permission GRU")
