@@ -223,6 +223,20 @@ class KnownRecords:
         """Return the records of any patient that were last delivered under a name of this resource."""
         return {found for name in _pointers(facts) if (found := self.data_keys.find_known(name))}
 
+    def with_lost_address(self, document: Document, new: Facts) -> Document:
+        """Give a record a resource's address if it came under that before.
+
+        Damaged facts are read from the content again, which has the id but not the sender.
+        """
+        name = "" if new.has_position else new.address.name
+        if not (name and any(each.name == name and not each.system for each in document.addresses)):
+            return document
+        first = self.data_keys.find_known(_pointers(new)[0])
+        if first is None or IdKind.RECORD.id(first) != document.record:
+            return document
+        newest = structs.replace(document.newest, aliases=(*document.newest.aliases, new.address))
+        return replace(document, versions=(*document.versions[:-1], newest))
+
     def record_named(self, reference: str, patient: bytes) -> str:
         """Return the first version of a patient's record that a reference names by its id; empty if there is none."""
         text = reference.removeprefix(RECORD_URN).rpartition("/")[2]
@@ -852,6 +866,7 @@ class Planner:
         keys += [("name", self._file.digest(own_name(each))) for each in pairing.others]
         keys.insert(0, ("name", how.target))
         known = self._file.near(facts, *keys) if how.record else self._file.near_paired(facts, *keys)
+        known = [self._known.with_lost_address(each, facts) for each in known]
         elsewhere = self._elsewhere(known, facts, how, place)
         decision = self._already_named(delivery, place) or decide(known, facts, how, elsewhere)
         if decision.answer == "different" and self._file.stored.has_old_records:
