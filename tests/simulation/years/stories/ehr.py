@@ -44,6 +44,7 @@ class Ehr:
         self.messages: list[str] = []
         self.backed_up = 0
         self._hospital, self._ids = hospital, count(1)
+        self._facts: dict[str, Fact] = {}
         server.intercept = self._misbehave
 
     def patient_of(self, person: Person, own_id: str = "", number: str = "") -> Json:
@@ -58,8 +59,9 @@ class Ehr:
     def write_fact(self, fact: Fact, patient_id: str = "") -> None:
         resource = resource_of(fact, patient_id or fact.now.owner.nickname)
         self.server.put(resource)
+        self._facts[name := f"{fact.kind}/{resource['id']}"] = fact
         if fact.now.is_deleted:
-            self.server.delete(f"{fact.kind}/{resource['id']}")
+            self.server.delete(name)
 
     def pid(self, person: Person) -> str:
         return (
@@ -82,4 +84,6 @@ class Ehr:
             issue = {"severity": "warning", "code": "suppressed", "diagnostics": "Some entries are left out."}
             note = {"resource": {"resourceType": "OperationOutcome", "issue": [issue]}, "search": {"mode": "outcome"}}
             return 200, {}, {"resourceType": "Bundle", "type": "searchset", "entry": [note]}
+        if (fact := self._facts.get(target)) and not fact.now.is_deleted:
+            fact.unseen_moves.clear()
         return None

@@ -150,6 +150,9 @@ class Judge:
         fact, person = self._world.fact_with(served.marker), answer.about
         got = f"{answer.asker.value} gets {fact.kind} {served.marker} of {fact.hospital} through {answer.way}"
         theirs = [each for each in answer.may_show(fact) if each and each.owner is person]
+        if fact.now.is_deleted and person in fact.unseen_moves and not served.is_current:
+            # An exception to law 1: an EHR does not say whose a deleted entry was in the end.
+            theirs = [each for each in fact.versions if each.owner is person]
         is_theirs = theirs and answer.asker is not Asker.IMPOSTOR
         self.require(is_theirs, 1, answer.way, f"{got}, although it is about {fact.now.owner}")
         if not is_theirs:

@@ -43,6 +43,8 @@ class Fact:
     is_erased: bool = False
     is_lost: bool = False
     is_in_lost_file: bool = False
+    unseen_moves: list["Person"] = field(default_factory=list)
+    """Those from whom the EHR has moved it, until the node reads it by its id."""
     record: str = ""
 
     @property
