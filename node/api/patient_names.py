@@ -172,6 +172,8 @@ class PatientNumberRoutes:
             raise ProblemError(400, "request.invalid", "give a number, an id or a patient", field="number")
         did = person(patient, "patient") if patient else b""
         numbers = self._services.patient_numbers
+        if number:
+            self._services.patient_search.names.require_shown()
         known = await numbers.find_patient(number=number, patient_id=patient_id, did=did)
         if known is None or (number and number not in numbers.identifying([number, *beside])):
             detail, hint = "this member knows no such patient", "remember their numbers: POST /v1/patient-numbers"

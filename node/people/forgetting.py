@@ -6,6 +6,7 @@ is not: a patient who has returned since keeps their new name.
 
 Objections to a file without a key and the EHR's protections are tombstones too, and so are their ends. They need no
 such row: the later wins. Nor does the note that another file may be the same person's, which only adds a restriction.
+A moved number leaves a tombstone so that no restoration gives it back to the wrong file.
 """
 
 import hmac
@@ -27,7 +28,15 @@ from node.member.context import MemberContext
 from node.member.followers import Follower
 from node.member.threads import in_thread
 from node.people.other_files import OtherFiles
-from node.people.patient_names import Cause, PatientNames, SearchNote, SearchNotes, plain_number
+from node.people.patient_names import (
+    Cause,
+    MovedNumber,
+    PatientNames,
+    PatientNumbers,
+    SearchNote,
+    SearchNotes,
+    plain_number,
+)
 from node.people.protections import Mark, Protections
 from node.people.tombstone_exchange import TombstoneExchange
 from node.people.unclaimed import Objection, Objections
@@ -42,7 +51,7 @@ _PADDED_BYTES = 256
 _PURPOSE = b"CARETRACE/tombstone/1"
 _REPLAY = "replay"
 
-Subject = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake"]
+Subject = Literal["names", "log", "objection", "withdrawal", "protection", "release", "namesake", "move"]
 """``names``: name, birth date, address and e-mail address. ``log``: the patient's ids in the access log."""
 _OF_OBJECTIONS, _OF_PROTECTIONS = ("objection", "withdrawal"), ("protection", "release")
 
@@ -53,7 +62,7 @@ class Tombstone(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     """What was forgotten of whom, and when. ``did`` is empty without a key.
 
     ``by`` says who has noted an objection, or which label or field has protected the patient. A ``namesake`` has the
-    other file's DID in place of a number. ``origin`` is as in ``Objection``.
+    other file's DID in place of a number. ``origin`` is as in ``Objection``, or the file that a ``move`` has left.
     """
 
     subject: Subject
@@ -84,6 +93,7 @@ class PatientData(NamedTuple):
     """Where one home has data about patients. Both functions say what they have found."""
 
     data_keys: DataKeys
+    numbers: PatientNumbers
     names: PatientNames
     notes: SearchNotes
     forget_mail: Callable[[bytes], Awaitable[bool]]
@@ -144,9 +154,21 @@ class _Eraser:
         }
 
     def merge(self, encrypted: Iterable[bytes]) -> list[Tombstone]:
-        """Make objections, protections and namesakes agree with the tombstones. Return those that are missing."""
+        """Make numbers, objections, protections and namesakes agree with the tombstones. Return the missing ones."""
         opened = [*filter(None, map(self.open, encrypted))]
-        return self._merge_objections(opened) + self._merge_protections(opened) + self._merge_namesakes(opened)
+        merges = (self._merge_objections, self._merge_protections, self._merge_namesakes, self._merge_moves)
+        return [missing for merge in merges for missing in merge(opened)]
+
+    def _merge_moves(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
+        lacking = self._data.numbers.merge_moves(
+            MovedNumber(each.time_ms, each.numbers[0], parse_did(each.origin), each.did, each.by)
+            for each in tombstones
+            if each.subject == "move"
+        )
+        return [
+            Tombstone("move", each.time_ms, each.target, (each.number,), each.by, encode_did(each.source))
+            for each in lacking
+        ]
 
     def _merge_namesakes(self, tombstones: Iterable[Tombstone]) -> list[Tombstone]:
         told = ((each.did, parse_did(each.numbers[0])) for each in tombstones if each.subject == "namesake")
@@ -256,6 +278,7 @@ class Forgetting(Follower[str]):
         self._eraser = _Eraser(data, context.custodian.encryption_secrets[:1])
         self._removing = trio.Lock()
         data.names.are_withheld = is_restored
+        data.numbers.on_move = self.replay_soon
         self.exchange = TombstoneExchange(context, file, lambda each: bool(self._eraser.open(each)), self.replay_soon)
 
     async def forget(self, subject: Subject, did: bytes, numbers: Sequence[str]) -> ForgetResult:

@@ -13,6 +13,7 @@ import re
 from base64 import b64decode, b64encode
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import UTC, date, datetime
 from functools import reduce
 from itertools import count
@@ -110,6 +111,16 @@ class NumberMove(msgspec.Struct, frozen=True):
     cause: Cause
 
 
+class MovedNumber(NamedTuple):
+    """A move of a number, as its tombstone has it."""
+
+    time_ms: int
+    number: str
+    source: bytes
+    target: bytes
+    by: str
+
+
 class RecordMove(msgspec.Struct, frozen=True):
     """The version of a record that moves to another patient, and the new record once the move is complete."""
 
@@ -121,7 +132,8 @@ class _About(msgspec.Struct, frozen=True):
     """What is known of a number beside its patient. Earlier releases stored none of it.
 
     ``came_with`` are the other numbers in the file that first had this one. ``is_shared``: it came for two patients.
-    ``replaces`` is the number that the EHR had for this patient before.
+    ``replaces`` is the number that the EHR had for this patient before. The file got this one only because the EHR has
+    ``merged_into`` another.
     """
 
     came_with: tuple[str, ...] = ()
@@ -129,6 +141,7 @@ class _About(msgspec.Struct, frozen=True):
     moves: tuple[NumberMove, ...] = ()
     is_shared: bool = False
     replaces: str = ""
+    merged_into: str = ""
 
 
 class _Delivery(msgspec.Struct, frozen=True):
@@ -139,7 +152,11 @@ class _Delivery(msgspec.Struct, frozen=True):
 
 
 class PatientNumbers:
-    """Finds patients by the hospital's numbers."""
+    """Finds patients by the hospital's numbers.
+
+    Attributes:
+        on_move: called after a confirmation has taken a number from another patient.
+    """
 
     def __init__(self, data_keys: DataKeys, own_system: str = "", systems: Collection[str] = ()) -> None:
         """Store everything with the data keys, so that every backup has it.
@@ -150,6 +167,9 @@ class PatientNumbers:
         self.named_systems = frozenset(filter(None, (own_system, *systems)))
         self._is_strict = bool(systems)
         self._changing = RLock()
+        self._moved = data_keys.rows("moved")
+        self._move_count = 0
+        self.on_move: Callable[[], None] = lambda: None
 
     def may_identify(self, number: str) -> bool:
         """Tell whether a number can stand for a patient. Ids and the numbers that people have typed always can."""
@@ -185,11 +205,22 @@ class PatientNumbers:
 
         Only a confirmation takes a number from another patient. The old link then stays as a trace.
         """
-        await in_thread(self._link, patient, numbers, confirmation)
+        with self._reporting_moves():
+            await in_thread(self._link, patient, numbers, confirmation)
 
     async def remember(self, patient: bytes, numbers: Sequence[str], confirmation: Cause | None) -> None:
         """Link the numbers of a file. If a number that did not count is another patient's, it becomes nobody's."""
-        await in_thread(self._remember, patient, numbers, confirmation)
+        with self._reporting_moves():
+            await in_thread(self._remember, patient, numbers, confirmation)
+
+    @contextmanager
+    def _reporting_moves(self) -> Iterator[None]:
+        before = self._move_count
+        try:
+            yield
+        finally:
+            if self._move_count != before:
+                self.on_move()
 
     async def learn(self, patient: bytes, numbers: Sequence[str], traits: Traits) -> None:
         """Store the traits of a patient with those of the numbers that are theirs."""
@@ -230,6 +261,23 @@ class PatientNumbers:
         """Return how a number was moved between patients, the oldest move first."""
         return self._about(number).moves
 
+    def merge_moves(self, told: Iterable[MovedNumber]) -> list[MovedNumber]:
+        """Repeat the moves that this store has missed, each once. Return the stored moves that are not among them."""
+        with self._changing:
+            given, stored = {*told}, {msgspec.msgpack.decode(row, type=MovedNumber) for _, row in self._moved.items()}
+            newest_ms = {each.number: each.time_ms for each in sorted(stored)}
+            for move in sorted(given - stored):
+                if move.time_ms >= newest_ms.get(move.number, 0) and self.owner(move.number) == move.source:
+                    self._link(move.target, [move.number], Cause(move.time_ms, move.by, "repeated after a restoration"))
+                else:
+                    self._note_move(move)
+        return sorted(stored - given)
+
+    def _note_move(self, move: MovedNumber) -> None:
+        row = msgspec.msgpack.encode(move)
+        self._moved.put(bytes.fromhex(self._data_keys.digest(row.hex())), row)
+        self._move_count += 1
+
     def digests(self, numbers: Collection[str]) -> frozenset[str]:
         """Return numbers in the form in which ``deliveries`` has them."""
         return frozenset(map(self._data_keys.digest, numbers))
@@ -246,6 +294,8 @@ class PatientNumbers:
             self._learn(patient, [renamed], traits)
             if renamed == number and (former := old._about(number).replaces):
                 self.note_renumbering(former, number)
+            if renamed == number and (survivor := old._about(number).merged_into):
+                self.note_merge(number, survivor)
             if old._is_confirmed(number) and self.owner(renamed) == patient and not self._is_confirmed(renamed):
                 self._data_keys.keep_known(_CONFIRMED + _number(renamed), b"\x01")
 
@@ -254,16 +304,25 @@ class PatientNumbers:
         with self._changing:
             self._keep(_ABOUT + _number(new), msgspec.structs.replace(self._about(new), replaces=old))
 
-    def renumberings(self, numbers: Collection[str], patient: bytes) -> list[str]:
-        """Return a patient's other numbers that have replaced these or were replaced by them, directly or not."""
-        own, found = self.numbers_of(patient), [*numbers]
-        former = {each: self._about(each).replaces for each in (*own, *numbers)}
+    def note_merge(self, duplicate: str, survivor: str) -> None:
+        """Store that a file has a number only because the EHR has merged it into another."""
+        with self._changing:
+            self._keep(_ABOUT + _number(duplicate), replace(self._about(duplicate), merged_into=survivor))
 
-        def replaces(new: str, old: str) -> bool:
-            return old in (former[new], f"{DESK_SYSTEM}|{former[new].rpartition('|')[2]}")
+    def renumberings(self, numbers: Collection[str], patient: bytes) -> list[str]:
+        """Return a patient's other numbers that have replaced these or were replaced by them, directly or not.
+
+        A duplicate follows its survivor, but not the other way round: moving it may undo a wrong merge.
+        """
+        own, found = self.numbers_of(patient), [*numbers]
+        about = {each: self._about(each) for each in (*own, *numbers)}
+
+        def follows(one: str, other: str) -> bool:
+            pairs = (about[one].replaces, other), (about[other].replaces, one), (about[one].merged_into, other)
+            return any(number in (named, f"{DESK_SYSTEM}|{named.rpartition('|')[2]}") for named, number in pairs)
 
         for number in found:
-            found += [each for each in own if each not in found and (replaces(each, number) or replaces(number, each))]
+            found += [each for each in own if each not in found and follows(each, number)]
         return found[len(numbers) :]
 
     def unlink(self, number: str) -> None:
@@ -384,6 +443,8 @@ class PatientNumbers:
             self._data_keys.keep_known(_CONFIRMED + _number(number), b"\x01")
         if owner != patient:
             self._data_keys.keep_known(_number(number), patient)
+            if owner:
+                self._note_move(MovedNumber(cause.time_ms, number, owner, patient, cause.by))
 
     def _list(self, patient: bytes, numbers: Sequence[str]) -> None:
         if not self._is_linked(patient):
@@ -590,7 +651,7 @@ class PatientNames:
         return refused
 
     def _import(self, number: str, stated: Demographics) -> bool:
-        self._require_shown()
+        self.require_shown()
         # Most rows are of patients without a key, and new or unchanged. Two reads decide that.
         before, is_keyless = self._stored(number), self._numbers.owner(number) is None
         if is_keyless and (before is None or before.typed_for):
@@ -680,7 +741,8 @@ class PatientNames:
         entries = filter(None, map(self._entry, numbers))
         return max(entries, key=lambda each: each.revision, default=_Entry(Demographics(), 0))
 
-    def _require_shown(self) -> None:
+    def require_shown(self) -> None:
+        """Raise ``VaultUnreachableError`` while a name may be a forgotten one, or a number may have moved."""
         if self.are_withheld:
             raise VaultUnreachableError(
                 "this node was restored, and shows no names until it has asked the other members whom it has forgotten"
@@ -690,7 +752,7 @@ class PatientNames:
         return _load(self._data_keys, _index("person", number), _Entry)
 
     def _entry(self, number: str) -> _Entry | None:
-        self._require_shown()
+        self.require_shown()
         entry = self._stored(number)
         return None if entry and entry.typed_for not in (b"", self._numbers.owner(number)) else entry
 

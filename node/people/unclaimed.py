@@ -376,6 +376,11 @@ class Registrar:
         files, _ = await in_thread(OtherFiles(self._data_keys).linked, state, did, reads_only=True)
         return any(is_closed_by_patient(state, each) for each in files)
 
+    @property
+    def lacks_tombstones(self) -> bool:
+        """Whether this is a restored home that may not know yet of an objection, a protection or a moved number."""
+        return self._names.are_withheld
+
     async def check_read(self, permit: AccessEntry, record: RecordEntry) -> None:
         """Refuse a permit while a restored home may lack the objection or the protection that closes its file.
 
@@ -383,7 +388,7 @@ class Registrar:
             WithheldError: the reader may ask again.
         """
         may_be_closed = permit.consent == BY_TREATMENT or began_without_key(self._context.state, record.patient)
-        if self._names.are_withheld and may_be_closed:
+        if self.lacks_tombstones and may_be_closed:
             detail = "the custodian's node was restored, and is still fetching its patients' objections; ask again"
             raise WithheldError(VaultUnreachableError.code, detail)
 

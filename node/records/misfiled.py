@@ -509,17 +509,18 @@ class NumberMover:
     def _keep_exclusions(self, target: bytes, numbers: Sequence[str]) -> None:
         """Let the exclusions of a file that loses these numbers apply to the target, if both may be one person's.
 
-        They are two people's if the file is frozen, or keeps another patient's number of the same system.
+        They are two people's if the file is frozen, or keeps another patient's number of the same system. The target
+        gets the file's namesakes in any case: nobody knows by which number's name a search has found them.
         """
         state, systems = self._parts.ledger.state, {each.rpartition("|")[0] for each in numbers} - {""}
         for source in {*filter(None, map(self._numbers.owner, numbers))} - {target}:
+            self._other_files.pass_on(state, source, target)
             kept = {*self._numbers.numbers_of(source)} - {*numbers, *self._numbers.renumberings(numbers, source)}
             if any(each.rpartition("|")[0] in systems for each in kept):
                 continue
             linked, _ = self._other_files.linked(state, source)
             if any(has_exclusion(state, each) for each in linked) and not self._parts.closures.freezes(source):
                 self._other_files.add_source(target, source)
-            self._other_files.pass_on(state, source, target)
 
     def _keep_former_ids(self, target: bytes, old: bytes, new: bytes) -> None:
         """Let an exclusion of single records find one that has moved, also several times."""

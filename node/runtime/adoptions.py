@@ -164,7 +164,8 @@ class _Adoption:
         self._wall_ms = parts.context.wall_ms
         self._stores = stores
         self._keys = self._keys_in(old.path)
-        self._names = PatientNames(self._keys, PatientNumbers(self._keys))
+        self._numbers = PatientNumbers(self._keys)
+        self._names = PatientNames(self._keys, self._numbers)
         self._notes = SearchNotes(old.logins_folder, parts.custodian)
         self._mail = MailStore(old.mail_file, parts.custodian, self._keys.store)
         custodian = replace(parts.custodian, member=member)
@@ -181,7 +182,7 @@ class _Adoption:
         await in_thread(move_restored_files, self._old.key_file.parent, *self._old.databases)
         await in_thread(move_restored_log, self._old.key_file.parent, self._old.own_log_folder)
         # First, so that nothing of a patient whom the predecessor has forgotten since this backup arrives here.
-        data = PatientData(self._keys, self._names, self._notes, self._forget_mail, self._log.forget)
+        data = PatientData(self._keys, self._numbers, self._names, self._notes, self._forget_mail, self._log.forget)
         await parts.forgetting.replay_in(self._member, data)
         await in_thread(self._take_logins)
         for signed in await in_thread(KeyBoxStore(self._old.key_boxes_file, self._keys.store).lists):

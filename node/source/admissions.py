@@ -247,6 +247,7 @@ class Admissions:
             elif survivor and not before and event != RENUMBERING:
                 # The duplicate may keep its records, and not every EHR links it to the survivor.
                 await self._link(survivor, old, number)
+                await in_thread(self._numbers.note_merge, old, number)
             elif before and survivor and before != survivor:
                 detail = (
                     f"the EHR has merged two patients who each have a file here. If they are one person, run: "

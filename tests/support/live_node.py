@@ -270,7 +270,7 @@ class MemberNode:
         self.catalogue = Catalogue(self.context, self.held, self.clearance)
         self.patient_logs = PatientLogs(self.context, self.own_log, NamePolicy(), self.patient_numbers)
         self.key_boxes = KeyBoxes(self.context, KeyBoxStore(folder / "key_boxes.db", self.store))
-        data = PatientData(self.data_keys, names, notes, self._forget_mail, self.own_log.forget)
+        data = PatientData(self.data_keys, self.patient_numbers, names, notes, self._forget_mail, self.own_log.forget)
         self.forgetting = Forgetting(context, TombstoneFile(folder), data, is_restored=(folder / "restored").exists())
         self.tombstones = self.forgetting.exchange
         self.protections.on_change = self.namesakes.on_found = self.forgetting.replay_soon

@@ -369,9 +369,7 @@ def _number_to_confirm(bundle: FilePatient) -> str:
 @click.option("--by", metavar="NAME", help="Who has decided it.  [your account]")
 @click.option("--only", is_flag=True, help="Leave the other numbers that came in the same files.")
 @click.option("--record", "records", metavar="RECORD", multiple=True, help="Move this undecided record too.")
-@click.option(
-    "--all", "is_all", is_flag=True, help="Move all undecided records too, and both numbers of a renumbering."
-)
+@click.option("--all", "is_all", is_flag=True, help="Move all undecided records too, and renumbered or merged numbers.")
 @click.option("--dry-run", is_flag=True, help="Show what would move; change nothing.")
 @reading
 def move_number(

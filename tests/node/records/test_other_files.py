@@ -19,7 +19,7 @@ from node.member.custodian import PeerUnreachableError, WithheldError
 from node.network.peers import NO_SUCH_SERVICE
 from node.people.links import LINKS_SERVICE, LinkNotice
 from node.people.other_files import OtherFiles, ProvenLink, adopt_relations
-from node.people.patient_names import Query
+from node.people.patient_names import Cause, Query
 from node.records.access import KeyRequest
 from node.records.deposits import About
 from node.records.record_search import SearchRequest
@@ -237,7 +237,27 @@ async def test_the_desk_separates_namesakes_and_a_later_search_does_not_join_the
     assert await town.reads(town.hiv) == ["ok"]
 
 
-async def test_a_hospital_learns_of_the_file_to_which_a_namesake_s_number_has_moved(town: Town) -> None:
+@pytest.mark.parametrize("holders", [[CLAIMED], [CLAIMED, ELI], [CLAIMED, VERA]], ids=["once", "twice", "back"])
+async def test_a_restoration_does_not_undo_the_move_of_a_number(town: Town, holders: list[Actor]) -> None:
+    await town.north.forgetting.step()
+    shutil.copytree(town.folder / "north", town.folder / "backup" / "north")
+    for time_ms, each in enumerate(holders):
+        await town.north.patient_numbers.link(each.key, ["urn:north|1"], Cause(time_ms, "Carla", "false claim"))
+    await town.north.forgetting.step()
+
+    town.folder /= "backup"
+    (town.folder / "north" / "restored").touch()
+    north, lookup = town.start("north"), ("north", "GET", "/v1/patient-numbers?number=urn:north|1")
+    assert (await town.ask(*lookup))["status"] == 503
+    for follower in (north.tombstones, north.forgetting):
+        await follower.step()
+
+    assert (await town.ask(*lookup))["patient"] == encode_did(holders[-1].key)
+
+
+@pytest.mark.parametrize("kept", [[], ["urn:north|2"]], ids=["its only number", "one of two"])
+async def test_a_hospital_learns_of_the_file_to_which_a_namesake_s_number_has_moved(town: Town, kept: list) -> None:
+    await town.north.patient_numbers.link(VERA.key, kept)
     await town.search()
     await town.north.namesakes.step()
     town.chain.register(new := Actor("vera's new key"))

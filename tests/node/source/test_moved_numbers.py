@@ -119,6 +119,24 @@ async def test_exclusions_follow_a_number_that_has_replaced_another(town):
     assert "record.in_doubt" in await refusal(town, SECOND)
 
 
+@pytest.mark.parametrize(("number", "kept"), [("4711", []), ("4900", [f"{SYSTEM}|4711"])])
+async def test_a_merged_duplicate_follows_its_survivor_but_does_not_take_it_along(town, number, kept):
+    assert await send(town, "A40", pid(patient("p1", "4711")), "MRG|4900") == "AA"
+
+    assert (await move(town, SECOND, number, is_all=True)).kept_numbers == kept
+
+
+async def test_a_restored_node_copies_nothing_before_it_knows_which_numbers_have_moved(town):
+    town.north.patient_search.names.are_withheld = True
+    town.ehr.put(LATEX)
+    await town.refresh()
+    assert [*(await town.source.progress.copies(PIA.key)).entries] == [f"{ALLERGY}/a1"]
+
+    town.north.patient_search.names.are_withheld = False
+    await town.refresh()
+    assert await served(town) == (["Latex", "Penicillin"], False)
+
+
 @pytest.mark.parametrize(("is_new", "expected"), [(False, []), (True, ["Penicillin"])])
 async def test_a_person_decides_about_what_was_erased_in_the_file_that_the_number_has_left(town, is_new, expected):
     record = await town.record_of(PENICILLIN)
