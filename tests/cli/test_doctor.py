@@ -248,6 +248,17 @@ def test_a_node_that_still_uses_its_replaced_keys_is_to_be_restarted(
     assert found[-1].try_this.startswith("restart it; ")
 
 
+def test_a_node_that_has_missed_the_block_with_its_new_keys_is_to_be_restarted(
+    folder: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
+    refused = "validator, but 3 of 3 members refuse its key: it may have been removed, or replaced"
+
+    found = findings_if(folder, {"name": "north", "why_not": [refused], "service_key": "01" * 32})
+
+    assert found[-1].try_this == "restart it: its keys were replaced since it started"
+
+
 def test_members_behind_a_firewall_are_waited_for_together(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     together = threading.Barrier(len(NAMES) - 1, timeout=PATIENCE_S)
 

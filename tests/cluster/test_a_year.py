@@ -95,7 +95,7 @@ def warned(network: RunningNetwork, name: str, alarm: str, advice: str = "") -> 
     until(lambda: alarm in alarms(network, name), tell=lambda: str(alarms(network, name)))
     if advice:
         findings = network.ask("doctor", "--node", name, exit_code=8)["findings"]
-        assert any(advice in finding["try_this"] for finding in findings), findings
+        assert any(advice in finding["try_this"] for finding in findings), str(findings)
 
 
 @contextmanager

@@ -50,7 +50,8 @@ def test_a_distant_chart_is_measured_with_all_its_records(tmp_path_factory: pyte
     if "bench.in_memory" in out:
         pytest.skip("the folder for temporary files lies in memory, where a sync costs nothing")
     assert process.returncode == 0, told
-    assert {case: each["count"] for case, each in json.loads(out)["records"].items()} == {"chart": 750, "distant": 750}
+    counts = {case: each["count"] for case, each in json.loads(out)["records"].items()}
+    assert counts == {"bulk": 1600, "chart": 750, "distant": 750}
 
 
 def test_the_main_job_is_measured_through_the_gateways(tmp_path_factory: pytest.TempPathFactory) -> None:
