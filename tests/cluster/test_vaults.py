@@ -206,7 +206,7 @@ def test_without_its_vault_a_node_says_so_and_lives_on(network: RunningNetwork, 
     small, record = added(network, b"in the store", "north"), added(network, secrets.token_bytes(MIB), "north")
     store.process.kill()
 
-    until(lambda: network.run("health", "--node", "north").returncode == 8)
+    until(lambda: not network.is_ready("north"))
     refused = network.refusal(*reading(network, record), exit_code=3)
     add = ("record", "add", str(network.folder / "scan.dcm"), "--patient", "pia", "--category", "note")
     not_taken = network.refusal(*add, "--node", "north", exit_code=3)
