@@ -284,7 +284,7 @@ class Database(Reader):
         """Use an open ``plyvel.DB``."""
         super().__init__(source, ReadsInProgress())
         self.path = path
-        self._has_failed = False
+        self._failure: plyvel.Error | None = None
 
     @classmethod
     def open(cls, path: Path, *, create: bool = False) -> Self:
@@ -315,16 +315,16 @@ class Database(Reader):
         """Apply a batch. Unless it was made without ``sync``, it is on the disk afterwards. Other threads continue.
 
         Raises:
-            DiskFullError: the disk is full. Nothing more can be written until the database is opened again.
+            DiskFullError: the disk is full. Each later write fails alike, until the database is opened again.
             DatabaseError: the write failed, with the same consequence.
         """
         # After a failed append, LevelDB would continue behind the torn record and lose that data at the next start.
-        if self._has_failed:
-            raise DatabaseError("an earlier write failed. Open the database again")
+        if self._failure is not None:
+            raise translate(self._failure, FILES_AREA)
         try:
             batch.write()
         except plyvel.Error as error:
-            self._has_failed = True
+            self._failure = error
             raise translate(error, FILES_AREA) from None
 
     def compact(self, area: bytes, stop: bytes) -> None:

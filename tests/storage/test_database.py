@@ -223,13 +223,13 @@ class FailingBatch:
         (lambda: plyvel.CorruptionError(b"Corruption: block checksum mismatch"), DatabaseCorruptError),
     ],
 )
-def test_after_a_failed_write_nothing_more_is_written(
+def test_after_a_failed_write_each_later_one_fails_with_the_same_cause(
     database: Database, raised: Callable[[], plyvel.Error], expected: type[DatabaseError]
 ) -> None:
     with pytest.raises(expected):
         database.write(FailingBatch(raised()))
 
-    with pytest.raises(DatabaseError, match="an earlier write failed"):
+    with pytest.raises(expected):
         put(database, {STATE + b"key": b"value"})
     assert database.get(STATE + b"key") is None
 
