@@ -8,7 +8,7 @@ from caretrace.protocol.versions import how_to_support, supported_version
 from cli.commands.members.members import Upgrades
 from tests.support.statuses import status_with
 
-SOON_S = int(time.time()) + 3600
+SOON_S = int(time.time()) + 86_400  # Tests are collected long before they run.
 
 
 def programs(*, version: int = 0, newest: int = 1, upgrade: dict | None = None, **peers: int | None) -> Upgrades:

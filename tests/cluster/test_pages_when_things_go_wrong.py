@@ -99,6 +99,8 @@ def test_what_was_signed_before_somebody_signed_out_is_done_when_they_come_back(
         phone.press("#grant > button")
         see_kept(phone)
         phone.press("nav a", "Account")
+        phone.see("#sign-out")
+        phone.see("#said", "No connection")  # This line moves the button when it appears.
         phone.press("#sign-out")
         phone.press("#sign-out-sure")
         phone.see("#said", "You are signed out")
