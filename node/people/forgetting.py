@@ -263,6 +263,7 @@ class Forgetting(Follower[str]):
 
     Attributes:
         exchange: the follower that talks to the other members.
+        replayed: set once this run has asked each member, and has tried to carry out what they keep.
     """
 
     name = "forgetting"
@@ -277,6 +278,7 @@ class Forgetting(Follower[str]):
         # Attack: somebody has a replaced encryption key, and makes tombstones with it.
         self._eraser = _Eraser(data, context.custodian.encryption_secrets[:1])
         self._removing = trio.Lock()
+        self.replayed = trio.Event()
         data.names.are_withheld = is_restored
         data.numbers.on_move = self.replay_soon
         self.exchange = TombstoneExchange(context, file, lambda each: bool(self._eraser.open(each)), self.replay_soon)
@@ -375,6 +377,8 @@ class Forgetting(Follower[str]):
                 await self.exchange.announce(made)
         except VaultError as error:
             failures["names"] = error
+        if has_asked_all:
+            self.replayed.set()
         for failure in failures.values():
             log.error("the node cannot finish forgetting a patient, and retries: %s", failure)
         return keys if failures else ()

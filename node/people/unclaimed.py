@@ -45,6 +45,7 @@ NOT_CHECKED = "claim.not_checked"
 CHECK_LASTS_MS = 3_600_000
 EMERGENCY_WAIT_S = 2.5
 """The hospital that searches waits 3 s for the answer."""
+_TOMBSTONES_WAIT_S = 15.0
 _PERIOD_S = 300
 _SEEDS = b"CARETRACE/registration/1"
 _ADOPTED_SEEDS = b"keys of registrations by predecessors"
@@ -232,6 +233,7 @@ class Registrar:
         self.objections = Objections(data_keys)
         self.protections = protections
         self.checks = IdentityChecks(data_keys)
+        self.tombstones_replayed: trio.Event | None = None
         self._changing = trio.Lock()
 
     async def register(
@@ -376,10 +378,15 @@ class Registrar:
         files, _ = await in_thread(OtherFiles(self._data_keys).linked, state, did, reads_only=True)
         return any(is_closed_by_patient(state, each) for each in files)
 
-    @property
-    def lacks_tombstones(self) -> bool:
-        """Whether this is a restored home that may not know yet of an objection, a protection or a moved number."""
-        return self._names.are_withheld
+    async def lacks_tombstones(self) -> bool:
+        """Wait briefly. Tell whether the home may still not know of an objection, a protection or a moved number.
+
+        That can be so after any start: nothing in a home shows that its machine was rolled back.
+        """
+        with trio.move_on_after(_TOMBSTONES_WAIT_S) as waiting:
+            if self.tombstones_replayed is not None and not self.tombstones_replayed.is_set():
+                await self.tombstones_replayed.wait()
+        return waiting.cancelled_caught or self._names.are_withheld
 
     async def check_read(self, permit: AccessEntry, record: RecordEntry) -> None:
         """Refuse a permit while a restored home may lack the objection or the protection that closes its file.
@@ -388,7 +395,7 @@ class Registrar:
             WithheldError: the reader may ask again.
         """
         may_be_closed = permit.consent == BY_TREATMENT or began_without_key(self._context.state, record.patient)
-        if self.lacks_tombstones and may_be_closed:
+        if self._names.are_withheld and may_be_closed:
             detail = "the custodian's node was restored, and is still fetching its patients' objections; ask again"
             raise WithheldError(VaultUnreachableError.code, detail)
 

@@ -196,8 +196,8 @@ class Pulls:
 
     async def _pull(self, patient: bytes, kinds: Sequence[str]) -> str:
         """Return why a search has failed; empty if none has."""
-        if self._registrar.lacks_tombstones:
-            return "this node was restored, and still asks the other members for objections and moved numbers"
+        if await self._registrar.lacks_tombstones():
+            return "since its start, this node has not yet asked all members for objections and moved numbers"
         due = await self.due(patient)
         if due is None:
             await self._leave(patient)

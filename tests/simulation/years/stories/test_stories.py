@@ -68,6 +68,7 @@ MEETINGS = {
     "a study hears of a former hospital": "get_key change_hospital join_study",
     "a moved number is found by name": "declare_treatment restore correct_wrong_claim bring_to_emergency_ward",
     "a moved number stays moved": "admit restore correct_wrong_claim change_hospital pass_hours restore",
+    "a rollback does not undo a move": "admit restore correct_wrong_claim pass_hours roll_back",
     "an entry does not replace a lost one": "admit back_up label_entry restore add_entry correct_number get_key",
 }
 MEETINGS_WITH_READS = {
