@@ -68,6 +68,17 @@ def node_status_of_west(folder: Path, genesis: Genesis) -> AbstractAsyncContextM
     return node_status_of(folder, genesis, "west", of_member("west", "node"))
 
 
+@pytest.fixture
+def long_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("node.runtime.status.RECONNECT_S_MAX", 0)
+
+
+@pytest.mark.usefixtures("long_silence")
+async def test_a_node_that_has_long_been_alone_names_the_command_that_reopens_the_ledger(tmp_path: Path) -> None:
+    async with node_status_of_west(tmp_path, make_genesis()) as node_status:
+        assert node_status.why_not_ready()[-1].endswith("if too few can ever come back: members recover draft")
+
+
 async def test_a_node_alone_says_that_it_waits_and_how_many_it_lacks(tmp_path: Path) -> None:
     genesis, before_ms = make_genesis(), wall_ms() - 1
     async with node_status_of_west(tmp_path, genesis) as node_status:
@@ -77,7 +88,7 @@ async def test_a_node_alone_says_that_it_waits_and_how_many_it_lacks(tmp_path: P
     assert status["why_not"] == [
         "it waits until enough members have said which of its votes they hold",
         "a quorum is 3 validators, and 1 are reachable",
-        "not reached: east, north, south; if too few can ever come back: members recover draft",
+        "not reached: east, north, south",
     ]
     assert status["quorum"] == {"have": 1, "need": 3}
     assert [peer["connected"] for peer in status["peers"]] == [False, False, False]
@@ -252,6 +263,7 @@ async def test_registering_without_a_key_under_older_rules_is_a_warning(
         assert sum("register_without_key has no effect" in each for each in node_status.warnings()) == warnings
 
 
+@pytest.mark.usefixtures("long_silence")
 async def test_one_report_of_a_second_machine_is_a_warning_and_two_end_readiness(tmp_path: Path) -> None:
     report = encode(RivalRuns((Run(bytes(32), "10.0.4.7"),)))
     async with node_status_of_west(tmp_path, make_genesis()) as node_status:
@@ -266,6 +278,7 @@ async def test_one_report_of_a_second_machine_is_a_warning_and_two_end_readiness
     assert not any("members recover" in reason for reason in reasons)
 
 
+@pytest.mark.usefixtures("long_silence")
 async def test_a_stranger_says_that_it_is_not_admitted_and_whom_it_has_found(tmp_path: Path) -> None:
     genesis = make_genesis()
     node = of_member("harbour", "node")
@@ -294,6 +307,7 @@ async def test_a_member_whose_key_was_replaced_says_that_it_is_refused(tmp_path:
     assert words in reasons
 
 
+@pytest.mark.usefixtures("long_silence")
 async def test_a_validator_that_all_refuse_is_not_advised_to_recover_a_network_that_is_well(tmp_path: Path) -> None:
     genesis = make_genesis()
     east = WiredNode("east", genesis, tmp_path / "east")
