@@ -140,6 +140,11 @@ def _recover(
         "log, patients' names and numbers, new keys of labels and of staff, and goods that have arrived.\n"
         f"The node has new keys, and is stopped. Start it, and make a backup: {start}"
     )
+    if lost:
+        words = (
+            "The node works without what is listed above. Records that were added after the backup are not in it: "
+            f"have them sent again, with `record import` or by FHIR.\n{words}"
+        )
     return answer_with_damage(
         "The node is restored, with new keys.",
         fields | {"fetched": len(fetched), "next": {"start": start}},
