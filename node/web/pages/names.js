@@ -92,11 +92,16 @@ export class Names {
     return provisions.some((inner) => inner.effect !== effect && isOnlyAboutPeople(inner) && this.isMeant(did, inner));
   }
 
+  /** The exclusions in force that keep somebody from reading some or all records. */
+  restricting(did, consents) {
+    return consents.filter(({ kind, status, provision, withheld }) => kind === 'exclusion' && status === 'active' && !withheld
+      && isToRead(provision) && this.isMeant(did, provision) && !this.isLeftOut(did, provision));
+  }
+
   /** The exclusions in force that keep somebody from all records. */
   excluding(did, consents) {
-    return consents.filter(({ kind, status, provision, withheld }) => kind === 'exclusion' && status === 'active' && !withheld
-      && isUnlimited({ ...provision, period: {}, provisions: [] }) && provision.provisions.every(isOnlyAboutPeople)
-      && this.isMeant(did, provision) && !this.isLeftOut(did, provision));
+    return this.restricting(did, consents).filter(({ provision }) =>
+      isUnlimited({ ...provision, period: {}, provisions: [] }) && provision.provisions.every(isOnlyAboutPeople));
   }
 
   /** What let or lets somebody read, the newest first. */
@@ -156,12 +161,14 @@ export class Names {
     const hospital = member ? this.hospital(member) : '…';
     const roleKey = `role.${role}`;
     const hasRole = role && hasWords(roleKey);
+    // The hospital's name alone would make a relative look like its staff.
+    const home = !member ? '' : role || told ? hospital : words('who.registeredAt', { hospital });
     if (name) {
-      const about = hasRole ? words('who.roleAt', { role: words(roleKey), hospital }) : member ? hospital : '';
+      const about = hasRole ? words('who.roleAt', { role: words(roleKey), hospital }) : home;
       return { name, about, initials: initials(name) };
     }
     // Somebody without a role is a patient, or acts for one. Who they are, nobody else says.
-    if (!role) return { name: words('who.person', { end: did.slice(-6) }), about: member ? hospital : '', initials: '' };
+    if (!role) return { name: words('who.person', { end: did.slice(-6) }), about: home, initials: '' };
     const place = { role: words(roleKey, { count: 1 }), hospital };
     const about = words('who.code', { end: did.slice(-6) });
     return { name: words(hasRole ? 'who.role' : 'who.somebody', place), about, initials: initials(hospital) };

@@ -2,6 +2,7 @@
 import { LETTERS, encodeDid, hex, typedId } from '../js/bytes.js';
 import { day, hasWords, listed, stated, words, wordsWith } from '../words/words.js';
 import { actorsOf, isOnlyAboutPeople, isStanding, isToRead, isUnlimited, namedKinds } from './names.js';
+import { topicsOf } from './topics.js';
 import { h } from './view.js';
 
 // The same as TREATMENT_ROLES in caretrace/protocol/codes.py.
@@ -109,7 +110,11 @@ function exception(here, outer, inner) {
   if (!isSimple || Boolean(categories.length) === Boolean(tags.length)) return null;
   return tags.length ? words('terms.withoutLabels', { labels: labelWords(labels) }) : words('terms.without', { who: namedKinds(categories) });
 }
-const labelWords = (labels) => (labels.length ? labels.join(', ') : words('terms.unknownLabels'));
+
+function labelWords(labels) {
+  const { topics, otherLabels } = topicsOf(labels);
+  return [...topics.map(({ name }) => words(`topic.${name}`)), ...otherLabels].join(', ') || words('terms.unknownLabels');
+}
 
 /** What a consent says beside its sentence and its period: who is left out, and each further condition. */
 export function terms(here, consent) {

@@ -27,6 +27,15 @@ export const TOPICS = [
 const within = (some, all) => some.every((each) => all.includes(each));
 
 /**
+ * The topics that these labels cover completely, and the remaining labels.
+ * @param {string[]} labels
+ */
+export function topicsOf(labels) {
+  const topics = TOPICS.filter((each) => each.labels.length > 0 && within(each.labels, labels));
+  return { topics, otherLabels: labels.filter((label) => !topics.some((each) => each.labels.includes(label))) };
+}
+
+/**
  * Whether an exclusion keeps everybody from reading all of a topic now.
  * @param {any} exclusion
  * @param {Topic} topic

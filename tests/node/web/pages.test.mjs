@@ -55,7 +55,7 @@ test('an exclusion of some records is not shown as one of all', async () => {
 });
 
 test('an exclusion says whether it holds in an emergency, and a consent that it is not for treatment', async () => {
-  assert.match(await said({}, 'exclusion', { emergency: false }), /In an emergency they still can/);
+  assert.match(await said({}, 'exclusion', { emergency: false }), /In an emergency, clinicians still can/);
   assert.match(await said({}, 'exclusion', { emergency: true }), /Not in an emergency either/);
   assert.match(await said({ purposes: ['HPAYMT'] }, 'consent'), /Purpose: Payment/);
   assert.doesNotMatch(await said({ purposes: ['TREAT'] }, 'consent'), /More conditions|Purpose|emergency/);
@@ -80,6 +80,18 @@ test('each condition of a consent or an exclusion is in its sentences', async ()
     [{ purposes: ['HRESCH'], categories: ['note'] }, 'exclusion', /not read for certain purposes.Purpose: ResearchOnly notes/],
     [{ categories: ['laboratory'], tags: ['ab'], labels: ['HIV'] }, 'exclusion', /a part of your records.*Only laboratory results.*labels: HIV/],
   ]) assert.match(await said({ effect: kind === 'consent' ? 'permit' : 'deny', ...provision }, kind, more), expected);
+});
+
+test('an exclusion names a whole topic as the patient chose it, and a part of one by its code', async () => {
+  const labels = ['MH', 'PSY', 'PSYTHPN', 'EMOTDIS', 'ETH'];
+  assert.match(await said({ tags: ['ab'], labels }), /labels: Mental health, ETHUntil/);
+});
+
+test('a relative does not look like the staff of the hospital that has registered them', () => {
+  const names = new Names({ did: PIA }, [NORTH], new Map([['did:key:uma', 'Uma']]));
+  names.learn([LINE, { actor: 'did:key:uma', member: 'north' }, { actor: 'did:key:tim', member: 'north' }]);
+  assert.deepEqual([BEN, 'did:key:uma', 'did:key:tim'].map((did) => names.person(did).about),
+    ['North Hospital, physician', 'Registered at North Hospital', 'Registered at North Hospital']);
 });
 
 test('a person who is left out or excluded is not said to be let in, unless another consent lets them', async () => {
@@ -157,6 +169,9 @@ test('a patient can stop those who may read now, and sees since when others may 
   assert.deepEqual((await seen({ provision: { ...PROVISION, actions: ['share'] } })).slice(0, 2), [0, 0]);
   assert.match((await seen({ kind: 'exclusion' }, refused)).join(), /^0,0,.*You have excluded this person/);
   assert.match((await seen(null, { emergency: true }))[2], /In an emergency, without asking you/);
+  const hiding = (members) => ({ kind: 'exclusion', provision: { ...DENY, members, tags: ['ab'] } });
+  assert.match((await seen(hiding([]), refused))[2], /stays closed, even if you let them in/);
+  assert.doesNotMatch((await seen(hiding(['west']), refused))[2], /stays closed/);
   const later = { time: '2026-05-02T10:00:00Z' };
   assert.match((await seen(later, refused))[2], /You have let them in since/);
   // These consents do not let them read what was refused.

@@ -61,6 +61,7 @@ function standingOf(here, { came, first, lines }) {
     came === 'read' && lines.every((line) => (line.same ?? line).emergency) && words('seen.byEmergency'),
     ...came === 'mistaken' ? new Set(lines.map((line) => deedOf(/** @type {any} */ (line)))) : [],
     isExcluded && words('seen.excluded'), ended && words('seen.ended', { time: time(ended) }), wasRefused && isLetIn && words('seen.letIn'),
+    wasRefused && !isExcluded && names.restricting(actor, consents).length > 0 && words('seen.staysPrivate'),
   ];
   const action = wasRefused
     ? !isLetIn && !isExcluded && offers('let-in') && html`<a class="button allow" href="#let-in/${encodeURIComponent(actor)}">${words('seen.allow')}</a>`
