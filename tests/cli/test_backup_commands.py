@@ -191,7 +191,8 @@ def test_a_damaged_file_of_a_backup_is_copied_again_once_it_is_removed_as_advise
         file.keep()
     answer_of(caretrace(*create, folder=place))
     copy = place / "b" / "vault" / blob.hex()
-    copy.write_bytes(copy.read_bytes()[:-1] + b"?")
+    intact = copy.read_bytes()
+    copy.write_bytes(intact[:-1] + bytes([intact[-1] ^ 1]))
 
     told = caretrace("backup", "verify", "b", folder=place)
     copy.unlink()
