@@ -17,6 +17,7 @@ from node.vault.folder import Folder
 from node.vault.vault import Vault
 from tests.cli.test_homes_and_founding import founded
 from tests.support.homes_of_others import SERVICE, home_of_service, not_of_service, only_for_root
+from tests.support.lying_node import flipped
 from tests.support.patience import pause
 from tests.support.program import answer_of, caretrace
 
@@ -191,8 +192,7 @@ def test_a_damaged_file_of_a_backup_is_copied_again_once_it_is_removed_as_advise
         file.keep()
     answer_of(caretrace(*create, folder=place))
     copy = place / "b" / "vault" / blob.hex()
-    intact = copy.read_bytes()
-    copy.write_bytes(intact[:-1] + bytes([intact[-1] ^ 1]))
+    copy.write_bytes(flipped(-1)(copy.read_bytes()))
 
     told = caretrace("backup", "verify", "b", folder=place)
     copy.unlink()

@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.browser import Browser, browsing
 from tests.support.firefox import browsing_with_firefox
+from tests.support.lying_node import flipped
 from tests.support.running_network import RunningNetwork, running_network, until
 from tests.support.source_tree import ROOT
 
@@ -133,7 +134,7 @@ def test_who_has_a_key_file_signs_in_by_a_wrong_clock_and_checks_a_proof(
     network.ask("consent", "exclude", "--as", "olga", "--to", "south", "--node", "north")
     proof, changed = tmp_path / "a.receipt", tmp_path / "changed.receipt"
     network.ask("receipt", "get", registered["transaction"], "--out", str(proof), "--node", "north")
-    changed.write_bytes(proof.read_bytes()[:-1] + b"?")
+    changed.write_bytes(flipped(-1)(proof.read_bytes()))
 
     with browsing("de") as phone:
         phone.resize(*PHONE, is_dark=True)

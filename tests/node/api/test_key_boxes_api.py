@@ -23,6 +23,7 @@ from node.records.newcomers import Newcomers
 from node.vault.errors import DiskMissingError, VaultFullError
 from tests.support.council import vote_out
 from tests.support.live_node import LiveChain, MemberNode, all_is_done
+from tests.support.lying_node import flipped
 from tests.support.served import services_of
 from tests.support.signing_clients import By, letting_people_in
 from tests.support.small_ledger import Actor, service
@@ -135,7 +136,7 @@ async def test_only_the_patient_changes_boxes_and_a_place_alone_fetches_one(
 ) -> None:
     await hospitals.connect()
     path, signed = f"/v1/people/{encode_did(PIA.key)}/key-boxes", hospitals.signed([box("sheet")])
-    invalid = (b"?", hospitals.signed([], by=PAT), hospitals.signed([], by=PAT, patient=PAT), signed[:-1] + b"?")
+    invalid = (b"?", hospitals.signed([], by=PAT), hospitals.signed([], by=PAT, patient=PAT), flipped(-1)(signed))
     too_many = hospitals.signed([box(str(number)) for number in range(9)])
     async with letting_people_in(services_of(hospitals.nodes["north"], hospitals.chain), tmp_path / "s") as client:
         refused = [await client.post(path, content=each, auth=By(PIA)) for each in (*invalid, too_many)]
