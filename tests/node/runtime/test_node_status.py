@@ -70,7 +70,7 @@ def node_status_of_west(folder: Path, genesis: Genesis) -> AbstractAsyncContextM
 
 @pytest.fixture
 def long_silence(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.runtime.status.RECONNECT_S_MAX", 0)
+    monkeypatch.setattr("node.runtime.status.RECONNECT_S_MAX", 1e-9)
 
 
 @pytest.mark.usefixtures("long_silence")
