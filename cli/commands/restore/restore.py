@@ -141,10 +141,7 @@ def _recover(
         f"The node has new keys, and is stopped. Start it, and make a backup: {start}"
     )
     if lost:
-        words = (
-            "The node works without what is listed above. Records that were added after the backup are not in it: "
-            f"have them sent again, with `record import` or by FHIR.\n{words}"
-        )
+        words = f"If records are listed above, have them sent again, with `record import` or by FHIR.\n{words}"
     return answer_with_damage(
         "The node is restored, with new keys.",
         fields | {"fetched": len(fetched), "next": {"start": start}},

@@ -170,8 +170,8 @@ test('a patient can stop those who may read now, and sees since when others may 
   assert.match((await seen({ kind: 'exclusion' }, refused)).join(), /^0,0,.*You have excluded this person/);
   assert.match((await seen(null, { emergency: true }))[2], /In an emergency, without asking you/);
   const hiding = (members) => ({ kind: 'exclusion', provision: { ...DENY, members, tags: ['ab'] } });
-  assert.match((await seen(hiding([]), refused))[2], /stays closed, even if you let them in/);
-  assert.doesNotMatch((await seen(hiding(['west']), refused))[2], /stays closed/);
+  assert.match((await seen(hiding([]), refused))[2], /Letting them in does not open what you keep private/);
+  assert.doesNotMatch((await seen(hiding(['west']), refused))[2], /does not open/);
   const later = { time: '2026-05-02T10:00:00Z' };
   assert.match((await seen(later, refused))[2], /You have let them in since/);
   // These consents do not let them read what was refused.
