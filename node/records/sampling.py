@@ -5,6 +5,7 @@ chooses them from the ledger, because an outdated store does not know what it la
 """
 
 import logging
+import threading
 from collections import deque
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -69,6 +70,7 @@ class Sampling(Follower[bytes]):
         self._restored = restored
         self._missing_file, self._lost_file = home.path / MISSING_RECORDS, home.path / LOST_RECORDS
         self._lost, self._listed = read_records(self._lost_file), read_records(self._missing_file)
+        self._list_lock = threading.Lock()
         self.missing = dict.fromkeys(self._listed - self._lost)
         # Large records that are here with their full length, and do not open. Rounds do not read them again.
         self._damaged: set[bytes] = set()
@@ -82,9 +84,10 @@ class Sampling(Follower[bytes]):
             self.missing[record] = None
 
     def on_findings(self, findings: Findings) -> None:
-        """Take the result of ``vault verify``, which has read everything. Any thread may call this."""
+        """Take the result of ``vault verify``, which has read everything, and write the list in the caller's thread."""
         self._damaged = set()
         self.missing = dict.fromkeys(each.record for each in findings.damaged if self._is_expected(each.record))
+        self._write_list()
 
     def on_return(self, record: bytes) -> None:
         """Check a missing record again, because another holder has sent it."""
@@ -219,14 +222,15 @@ class Sampling(Follower[bytes]):
                 bucket.mark()
 
     def _write_list(self) -> None:
-        if (missing := {*tuple(self.missing)}) == self._listed:
-            return
-        try:
-            if missing:
-                lines = "".join(f"{IdKind.RECORD.id(record)}\n" for record in sorted(missing))
-                write_private(self._missing_file, lines.encode(), replace=True)
-            else:
-                self._missing_file.unlink(missing_ok=True)
-            self._listed = missing
-        except OSError as error:
-            log.warning("cannot write %s: %s", self._missing_file, error.strerror)
+        with self._list_lock:
+            if (missing := {*tuple(self.missing)}) == self._listed:
+                return
+            try:
+                if missing:
+                    lines = "".join(f"{IdKind.RECORD.id(record)}\n" for record in sorted(missing))
+                    write_private(self._missing_file, lines.encode(), replace=True)
+                else:
+                    self._missing_file.unlink(missing_ok=True)
+                self._listed = missing
+            except OSError as error:
+                log.warning("cannot write %s: %s", self._missing_file, error.strerror)

@@ -115,6 +115,19 @@ async def test_a_failed_read_counts_at_once_and_until_the_record_is_back(hospita
     assert (await missing_after_a_round(watch), (north.folder / "missing-records.txt").exists()) == (set(), False)
 
 
+def test_vault_verify_updates_the_list_that_backups_read_at_once(hospitals: Hospitals, tmp_path: Path) -> None:
+    north, listed = hospitals.north, hospitals.north.folder / "missing-records.txt"
+    north.inspection.on_findings = started(north).on_findings
+    shutil.copytree(north.folder / "vault", tmp_path / "backup")
+    change_record(north, hospitals.record)
+
+    north.inspection.run(lambda *_: None)
+    while_damaged = listed.read_text().split()
+    north.inspection.run(lambda *_: None, tmp_path / "backup")
+
+    assert (while_damaged, listed.exists()) == ([IdKind.RECORD.id(hospitals.record)], False)
+
+
 async def test_records_that_are_being_erased_or_are_listed_as_lost_raise_no_alarm(hospitals: Hospitals) -> None:
     north, watch = hospitals.north, started(hospitals.north)
     erased, lost = await add(north, 2)
