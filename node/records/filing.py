@@ -422,19 +422,21 @@ class Filing:
         """Store a content as a new record, or as the correction that its sender names."""
         twins = await self._twins(delivery, len(delivery.content))
         about, guesses = await self._filed(delivery, twins)
-        delivery, about = await in_thread(self._filling, delivery, about, len(delivery.content))
+        delivery, about = await in_thread(self._filling, delivery, about, twins, len(delivery.content))
         remember = partial(self._remember, delivery, twins)
         made = await self._parts.deposits.take(_pieces_of(delivery.content), about, remember=remember)
         return await self._added(made, about, guesses)
 
-    def _filling(self, delivery: Delivery, about: About, size_bytes: int) -> tuple[Delivery, About]:
+    def _filling(self, delivery: Delivery, about: About, twins: Twins, size_bytes: int) -> tuple[Delivery, About]:
         """Make a new content the next version of the lost record that it is, if there is one. This blocks.
 
         Raises:
             FilingError: the patient has erased that record.
         """
         known = self._parts.known
-        if about.amends or not (lost := known.lost.of(about.patient, known.index_of(about.patient))):
+        if about.amends:
+            return delivery, about
+        if not (lost := known.lost.among(twins.equal) | known.lost.of(about.patient, known.index_of(about.patient))):
             return delivery, about
         file = PatientFile(known, about.patient)
         found = filled_by(lost, self._parts.deposits.completed(about), {size_bytes}, delivery.facts.moment)
@@ -507,7 +509,7 @@ class Filing:
             if not once:
                 twins = await self._twins(delivery, size_bytes)
                 about, guesses = await self._filed(delivery, twins)
-                delivery, about = await in_thread(self._filling, delivery, about, size_bytes)
+                delivery, about = await in_thread(self._filling, delivery, about, twins, size_bytes)
                 return about
             # Wait for the turn only now, so that nobody waits for a client that sends slowly.
             await turn.enter_async_context(self._turns.wait(about.patient))

@@ -444,6 +444,13 @@ class PatientFile:
         stored = self.stored.all_versions(record)
         return {each: stored[each] for each in self.ids(record) if each in stored and stored[each].facts}
 
+    def current(self, record: str) -> tuple[bytes, ...]:
+        """Return the newest stored version of a record; none if the record is withdrawn or erased."""
+        document = self.document(record)
+        if document is None or document.is_erased or document.newest.withdrawn:
+            return ()
+        return tuple(self.versions(record))[-1:]
+
     def ids(self, record: str) -> list[bytes]:
         """Return all versions of a record that are registered or pending, also those of other members."""
         if not record or record.startswith(PLANNED):
@@ -758,11 +765,13 @@ class Twins(NamedTuple):
         topics: their labels.
         shut: those that the patient has shut. The new record is shut out together with them.
         erased: one of them, if the patient has erased them all.
+        equal: at most one current version with the same content. If it is lost, the new content replaces it.
     """
 
     topics: frozenset[str] = frozenset()
     shut: tuple[str, ...] = ()
     erased: str = ""
+    equal: tuple[bytes, ...] = ()
 
 
 def find_twins(file: PatientFile, facts: Facts) -> Twins:
@@ -773,7 +782,9 @@ def find_twins(file: PatientFile, facts: Facts) -> Twins:
     twins = twins_of(file.near(new), new)
     topics = frozenset[str]().union(*(file.topics(each.record).all for each in twins))
     erased = twins[-1].record if twins and all(each.is_erased for each in twins) else ""
-    return Twins(topics, tuple(each.record for each in twins if each.is_shut), erased)
+    equal = [each.record for each in twins if each.newest.content == new.content and not each.is_erased]
+    versions = file.current(equal[-1]) if equal else ()
+    return Twins(topics, tuple(each.record for each in twins if each.is_shut), erased, versions)
 
 
 def plan_labels(file: PatientFile, record: str) -> Plan:
@@ -873,7 +884,7 @@ class Planner:
             decision = self._erased_earlier(delivery) or decision
         if decision.record in self._again and (decision.answer == "erased" or self._asks_about_erased(decision)):
             decision = self._added_again(known, facts, how, decision.record)
-        if (decision.answer == "same" and self._is_lost(decision.record)) or self._renews_lost(delivery, decision):
+        if self._repeats_lost(facts, decision) or self._renews_lost(delivery, decision):
             decision = Decision("corrected", decision.record, _WAS_LOST)
         self._require_version(delivery, decision, place)
         if self._lost and decision == Decision("different", why=decision.why):
@@ -1005,14 +1016,11 @@ class Planner:
         erased = self._file.document(record) or Document(record, (facts,), is_erased=True)
         return decide([erased, *known], facts, structs.replace(how, record=record, is_again=True))
 
-    def _is_lost(self, record: str) -> bool:
-        """Tell whether the key of a record's newest version is missing, such as after the loss of a disk."""
-        try:
-            for version in [*self._file.versions(record)][-1:]:
-                self._known.data_keys.get(version)
-        except BlobNotFoundError:
-            return True
-        return False
+    def _repeats_lost(self, facts: Facts, decision: Decision) -> bool:
+        """Tell whether a whole content repeats the current version of a record, and that version does not open."""
+        if decision.answer != "same" or facts.is_subset:
+            return False
+        return any(map(self._known.lost.is_unreadable, self._file.current(decision.record)))
 
     def _require_version(self, delivery: Delivery, decision: Decision, place: int) -> None:
         if not delivery.if_version or decision.answer in ("ask", "erased"):

@@ -5,7 +5,7 @@ compares what the ledger still has: patient, categories, days and the exact leng
 version of the lost record, so its id, labels and exclusions stay. Everything here blocks on the disk.
 """
 
-from collections.abc import Container, Iterator
+from collections.abc import Container, Iterable, Iterator
 from datetime import datetime
 from functools import partial
 from threading import Lock
@@ -16,6 +16,7 @@ from node.contracts.record_state import load_versions
 from node.records.deposits import About
 from node.records.fact_index import StoredIndex
 from node.records.held_records import HeldRecords
+from node.records.inspection import find_damage
 from node.records.labels import CHAIN_LENGTH_MAX
 from node.records.lost_exclusions import Outline, is_lost
 from node.vault.data_keys import DataKeys
@@ -27,7 +28,7 @@ _DAY_MS = 86_400_000
 
 
 class LostRecords:
-    """The records that this member has filed, and has lost with their facts."""
+    """The records that this member has filed, and has lost."""
 
     def __init__(self, ledger: Ledger, data_keys: DataKeys, held: HeldRecords) -> None:
         """Read nothing yet."""
@@ -39,7 +40,7 @@ class LostRecords:
         self._looking = Lock()
 
     def of(self, patient: bytes, index: StoredIndex) -> dict[bytes, Outline]:
-        """Return a patient's lost versions that nothing has replaced, the oldest first."""
+        """Return a patient's versions that are lost with their facts and were not replaced, the oldest first."""
         if not index.has_old_records:  # All records have their facts.
             return {}
         state, person = self._ledger.state, PEOPLE.get(self._ledger.state, patient)
@@ -51,6 +52,21 @@ class LostRecords:
         # Another holder or a backup may have brought one back.
         missing = (each for each in lost if not self._data_keys.has(each))
         return {each: lost[each] for each in missing if load_versions(state, each)[-1] == each}
+
+    def is_unreadable(self, version: bytes) -> bool:
+        """Tell whether the key or the content of a version is missing or damaged. This reads all of it.
+
+        Raises:
+            VaultUnreachableError: that cannot be checked now.
+        """
+        if (entry := RECORDS.get(self._ledger.state, version)) is None:  # Its registration is pending.
+            return not self._data_keys.has(version)
+        return find_damage(self._held, version, entry) is not None
+
+    def among(self, versions: Iterable[bytes]) -> dict[bytes, Outline]:
+        """Return those of some versions that are unreadable, although the node may have their facts."""
+        unreadable = filter(self.is_unreadable, versions)
+        return {each: outline for each in unreadable if (outline := self._held.knowledge().outline(each))}
 
     def _lost_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[tuple[bytes, Outline]]:
         state, knowledge = self._ledger.state, self._held.knowledge()

@@ -151,6 +151,15 @@ class Intake:
         lost = await in_thread(lambda: known.lost.of(patient, known.index_of(patient)))
         return [known.first_of(each) for each in lost if known.is_erased(each)]
 
+    async def unreadable(self, target: Target, names: Collection[str]) -> list[str]:
+        """Open the current records of some copied resources. Return the resources whose record is lost or damaged."""
+
+        def find() -> list[str]:
+            file, lost = PatientFile(self._parts.known, target.patient), self._parts.known.lost
+            return [name for name in names if lost.among(file.current(target.copies.entries[name].record))]
+
+        return await in_thread(find)
+
     async def find(self, name: str, server: str, system: str) -> list[tuple[bytes, str]]:
         """Return patient and record of a resource that came from a server, or without one from a system."""
         known, (kind, _, own_id) = self._parts.known, name.partition("/")

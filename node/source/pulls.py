@@ -247,6 +247,9 @@ class Pulls:
             for name in [name for name in copied if name not in found and _kind(name) in {*kinds} - failed]:
                 found |= await self._read_missing(target, name, tally, may_hide=_kind(name) in partial)
             changed = {name: each for name, each in found.items() if _has_changed(target, name, each)}
+            if (await self._progress.of(patient)).is_requested:
+                unchanged = [name for name in found if name not in changed]
+                changed |= {name: found[name] for name in await self._intake.unreadable(target, unchanged)}
             await self._file(target, changed, tally, {})
             await self._refresh_parts(
                 target, readings, {k: each for k, each in found.items() if k not in changed}, tally

@@ -1,4 +1,4 @@
-"""After a restoration, exclusions of lost records hold, and content that is sent again fills its lost record."""
+"""Exclusions of lost records hold, and content that is sent again fills its lost record."""
 
 import json
 from collections.abc import AsyncIterator, Iterator
@@ -11,9 +11,11 @@ import pytest
 
 from caretrace.protocol.codec import parse_typed_id
 from caretrace.protocol.consent import Exclude
+from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.contracts.record_state import load_versions
 from tests.support.deliveries import Json, Play, hospital
+from tests.support.hospitals import change_record
 from tests.support.provisions import provision
 from tests.support.stored import damage_row
 
@@ -196,3 +198,62 @@ async def test_a_record_that_only_may_belong_to_a_lost_excluded_one_is_a_gap(pla
 
     assert refusal(lambda _, known: report not in known.together) == "record.damaged"
     assert refusal(lambda *_: False) == "consent.denied"
+
+
+def remove_content(node: Any, record: bytes) -> None:
+    node.vault.remove(node.data_keys.get(record).blob)
+
+
+def remove_key(node: Any, record: bytes) -> None:
+    node.data_keys.destroy(record)
+
+
+@pytest.mark.parametrize("harm", [remove_content, remove_key, change_record])
+async def test_a_bundle_that_is_sent_again_mends_only_its_records_that_do_not_open(play: Play, harm: Any) -> None:
+    first = await load(play, *(resources := (result("k"), REPORT, ALLERGY)))
+    exclude(play, first["r"])
+    harm(play.node, first["r"])
+    before = missing(play)
+
+    again = await load(play, *resources)
+
+    assert (before, missing(play)) == ({first["r"]}, set())
+    assert [name for name in first if again[name] != first[name]] == ["r"]
+    assert closed(play, first["r"], again) == {"k", "r"}
+    assert await load(play, *resources) == again
+
+
+@pytest.mark.parametrize("harm", [remove_content, remove_key, change_record])
+@pytest.mark.parametrize("once", ["true", "false"])
+@pytest.mark.parametrize("size_bytes", [100, 2 << 20])
+async def test_a_file_that_does_not_open_is_mended_by_the_same_content_and_by_no_other(
+    play: Play, harm: Any, once: str, size_bytes: int
+) -> None:
+    content = b"\x89PNG\r\n\x1a\n".ljust(size_bytes, b"\0")
+    lost = (await add(play, content))["record"]
+    harm(play.node, parse_typed_id("r", lost))
+
+    other, again = await add(play, content[:-1] + b"x", once=once), await add(play, content, once=once)
+
+    assert (other.get("amends"), again.get("amends"), missing(play)) == (None, lost, set())
+
+
+async def test_a_summary_does_not_replace_a_record_that_does_not_open(play: Play) -> None:
+    first = await load(play, result("k", valueString="positive"))
+    remove_key(play.node, first["k"])
+    tag = {"system": "http://terminology.hl7.org/CodeSystem/v3-ObservationValue", "code": "SUBSETTED"}
+
+    again = await load(play, result("k", meta={"tag": [tag]}))
+
+    assert (again, missing(play)) == (first, {first["k"]})
+
+
+async def test_a_withdrawal_that_does_not_open_and_is_sent_again_stays_a_withdrawal(play: Play) -> None:
+    await load(play, result("k"))
+    withdrawn = await load(play, withdrawal := result("k", status="entered-in-error"))
+    remove_key(play.node, withdrawn["k"])
+
+    again = await load(play, withdrawal)
+
+    shown = await play.type("record", "show", IdKind.RECORD.id(again["k"]))
+    assert (shown["entered_in_error"], again) == (True, withdrawn)
