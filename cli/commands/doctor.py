@@ -69,6 +69,11 @@ _FIREWALLS = "ask that hospital whether its node runs. If so, check the firewall
 _MAIL_S = 15.0
 _REKEY = "caretrace members rekey --key {name}-organisation.key {home}"
 _RESTART = f"restart it; if that does not help: {_REKEY}, then restart it again"
+_WARNING_ADVICE = {
+    "backup of": "see docs/guide/merger.md",
+    "if one more validator fails": "work continues; stop no other validator until all vote again",
+}
+_CORRECT_IN_TIME = "correct this before it stops the node or its users"
 _MENDS_ITSELF = "the node continues by itself once this is repaired"
 _MOUNT_IT = (
     "mount it; the node then continues by itself. If it is lost: docs/operating/repair.md, A disk that is not mounted"
@@ -451,8 +456,7 @@ def _running(home: Home, pid: int, ask_status: Callable[[], Json]) -> Iterator[F
     if unchecked := status.state_unchecked_percent:
         yield Finding("ledger", "good", f"the node checks its state since the start: {unchecked} % are left")
     for warning in status.warnings or []:
-        is_adoption = "backup of" in warning
-        advice = "see docs/guide/merger.md" if is_adoption else "correct this before it stops the node or its users"
+        advice = next((advice for part, advice in _WARNING_ADVICE.items() if part in warning), _CORRECT_IN_TIME)
         yield Finding("node", "doubtful", warning, advice)
     for duty in status.duties or []:
         yield Finding("duty", "doubtful", duty.what, duty.do)

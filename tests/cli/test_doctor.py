@@ -200,6 +200,15 @@ def test_a_node_that_lost_its_vote_log_is_to_be_given_new_keys(folder: Path, mon
     assert found[-1].try_this.startswith("caretrace members rekey --key north-organisation.key")
 
 
+def test_work_continues_while_one_of_four_validators_is_down(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(cli.commands.doctor, "running_pid", lambda _: 1)
+    warning = "nothing can be committed if one more validator fails: west is not connected"
+
+    found = findings_if(folder, {"name": "north", "warnings": [warning]})
+
+    assert found[-1].try_this.startswith("work continues")
+
+
 def test_a_node_whose_keys_were_just_replaced_is_only_to_be_restarted(
     folder: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -57,6 +57,20 @@ def test_what_is_lost_comes_back_from_who_holds_it_and_the_rest_is_named_with_wh
     assert "not fetched: no other member holds the record" in fetched["damaged"][0]["why"]
     assert alone in shown
     assert held not in shown
+    assert "Have each lost record sent again" in shown
+
+
+def test_the_reader_of_a_lost_record_is_told_to_look_for_a_later_version(
+    network: Operated, lost: tuple[str, str]
+) -> None:
+    _, alone = lost
+    read = ("record", "get", alone, "--as", "pia", "--purpose", "PATRQT", "--out", str(network.folder / "read.txt"))
+
+    refused = network.refusal(*read, "--node", "north", exit_code=5)
+    again = added(network, "held by one")
+
+    assert f"`caretrace record show {alone}` names a newer version" in refused["hint"]
+    assert network.ask("record", "show", alone, "--node", "north")["newest"] == again
 
 
 def test_where_the_own_disk_is_full_nothing_more_is_fetched(

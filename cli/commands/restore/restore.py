@@ -14,6 +14,7 @@ from caretrace.keys.private_file import write_private
 from cli.command import Answer, Verb
 from cli.commands.backup import answer_with_damage
 from cli.commands.restore.ownership import give_home, other_owner
+from cli.commands.vault.vault import SEND_AGAIN
 from cli.home import as_owner, home_option, running_pid
 from cli.options import FILE, FOLDER, INPUT_FOLDER, passphrase
 from cli.passphrases import Passphrases
@@ -141,7 +142,7 @@ def _recover(
         f"The node has new keys, and is stopped. Start it, and make a backup: {start}"
     )
     if lost:
-        words = f"If records are listed above, have them sent again, with `record import` or by FHIR.\n{words}"
+        words = f"{SEND_AGAIN}\n{words}"
     return answer_with_damage(
         "The node is restored, with new keys.",
         fields | {"fetched": len(fetched), "next": {"start": start}},

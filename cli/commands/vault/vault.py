@@ -29,6 +29,11 @@ from cli.session import home_of
 from cli.summary import Mark, counted
 from node.config import Home
 
+SEND_AGAIN = (
+    "Have each lost record sent again, unchanged and the way it first came. "
+    "To see its patient, category and time: caretrace record show ID"
+)
+
 # --- Checking ---------------------------------------------------------------------------------------------------------
 
 
@@ -74,8 +79,10 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool) -> Answer:
     details = f"restored: {', '.join(map(short, restored))}" if restored else ""
     checked = Answer(report, text).said(sentence, details, mark=Mark.BAD if damaged else Mark.GOOD)
     if damaged:
-        text += "\n\n" + table(["DAMAGED", "CODE", "WHY"], rows, "")
-        text += "" if fetch else "\n\nto fetch records that other members also have: caretrace vault verify --fetch"
+        advice = (
+            SEND_AGAIN if fetch else "to fetch records that other members also have: caretrace vault verify --fetch"
+        )
+        text += f"\n\n{table(['DAMAGED', 'CODE', 'WHY'], rows, '')}\n\n{advice}"
     return replace(checked, text=text, exit_code=Exit.UNVERIFIED if damaged else Exit.OK)
 
 
