@@ -445,11 +445,12 @@ class PatientFile:
         return {each: stored[each] for each in self.ids(record) if each in stored and stored[each].facts}
 
     def current(self, record: str) -> tuple[bytes, ...]:
-        """Return the newest stored version of a record; none if the record is withdrawn or erased."""
+        """Return a record's newest version; none if it is only planned, has no facts, or is withdrawn or erased."""
         document = self.document(record)
-        if document is None or document.is_erased or document.newest.withdrawn:
+        if document is None or document.is_erased or document.newest.withdrawn or self._planned.versions(record):
             return ()
-        return tuple(self.versions(record))[-1:]
+        stored = self.stored.all_versions(record)
+        return tuple(each for each in self.ids(record)[-1:] if each in stored and stored[each].facts)
 
     def ids(self, record: str) -> list[bytes]:
         """Return all versions of a record that are registered or pending, also those of other members."""
@@ -615,6 +616,7 @@ def own_name(record: str) -> str:
 ADDING = frozenset({"different", "moved"})
 CORRECTING = frozenset({"corrected", "withdrawn"})
 REPEATING = frozenset({"same", "older"})
+_TWINS_OPENED_MAX = 5
 _WAS_LOST = "this member had lost its content"
 _ANY_RECORD = IdKind.RECORD.id(bytes(32))
 
@@ -765,7 +767,7 @@ class Twins(NamedTuple):
         topics: their labels.
         shut: those that the patient has shut. The new record is shut out together with them.
         erased: one of them, if the patient has erased them all.
-        equal: at most one current version with the same content. If it is lost, the new content replaces it.
+        equal: the newest few that have the same content now, as versions. If one is lost, the new content replaces it.
     """
 
     topics: frozenset[str] = frozenset()
@@ -782,8 +784,8 @@ def find_twins(file: PatientFile, facts: Facts) -> Twins:
     twins = twins_of(file.near(new), new)
     topics = frozenset[str]().union(*(file.topics(each.record).all for each in twins))
     erased = twins[-1].record if twins and all(each.is_erased for each in twins) else ""
-    equal = [each.record for each in twins if each.newest.content == new.content and not each.is_erased]
-    versions = file.current(equal[-1]) if equal else ()
+    equal = [each.record for each in twins if each.newest.content == new.content]
+    versions = tuple(version for record in equal[-_TWINS_OPENED_MAX:] for version in file.current(record))
     return Twins(topics, tuple(each.record for each in twins if each.is_shut), erased, versions)
 
 
@@ -1017,8 +1019,9 @@ class Planner:
         return decide([erased, *known], facts, structs.replace(how, record=record, is_again=True))
 
     def _repeats_lost(self, facts: Facts, decision: Decision) -> bool:
-        """Tell whether a whole content repeats the current version of a record, and that version does not open."""
-        if decision.answer != "same" or facts.is_subset:
+        """Tell whether a content equals the current version of a record, and that version does not open."""
+        document = self._file.document(decision.record) if decision.answer == "same" else None
+        if document is None or document.newest.content != facts.content:
             return False
         return any(map(self._known.lost.is_unreadable, self._file.current(decision.record)))
 

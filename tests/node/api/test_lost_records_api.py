@@ -257,3 +257,46 @@ async def test_a_withdrawal_that_does_not_open_and_is_sent_again_stays_a_withdra
 
     shown = await play.type("record", "show", IdKind.RECORD.id(again["k"]))
     assert (shown["entered_in_error"], again) == (True, withdrawn)
+
+
+@pytest.mark.parametrize("status", ["corrected", "entered-in-error"])
+async def test_a_lost_first_version_does_not_replace_its_lost_successor(play: Play, status: str) -> None:
+    record = (await load(play, first := result("k", valueString="15 mg daily")))["k"]
+    with lost_afterwards(play):
+        newer = (await load(play, result("k", valueString="15 mg weekly", status=status)))["k"]
+    remove_content(play.node, record)
+
+    await load(play, first)
+
+    assert [*load_versions(play.chain.kept.state, record)] == [record, newer]
+
+
+async def test_another_systems_copy_leaves_a_lost_record_to_its_original(play: Play) -> None:
+    shared = {"identifier": [{"system": "http://lab.example", "value": "1"}], "valueString": "pos", "status": "final"}
+    original = json.dumps(result("k", **shared, performer=[{"display": "Dr Ito"}])).encode()
+    copy = json.dumps(result("k", **shared) | {"id": "z"}).encode()
+    lost = (await add(play, original, once="true", system="lab"))["record"]
+    remove_content(play.node, parse_typed_id("r", lost))
+
+    copied = await add(play, copy, once="true", system="ward")
+    again = await add(play, original, once="true", system="lab")
+
+    assert (copied["answer"], again["amends"], missing(play)) == ("same", lost, set())
+
+
+async def test_an_entry_that_comes_twice_in_a_bundle_mends_its_record_once(play: Play) -> None:
+    record = (await load(play, result("k")))["k"]
+    remove_content(play.node, record)
+
+    await load(play, result("k"), result("k"))
+
+    assert len(load_versions(play.chain.kept.state, record)) == 2
+
+
+async def test_the_right_date_mends_a_record_after_a_wrong_one_has_made_another(play: Play) -> None:
+    lost = (await add(play, b"A letter", date="2023-01-02"))["record"]
+    remove_content(play.node, parse_typed_id("r", lost))
+
+    other, again = await add(play, b"A letter", date="2024-05-06"), await add(play, b"A letter", date="2023-01-02")
+
+    assert (other.get("amends"), again.get("amends")) == (None, lost)
