@@ -147,6 +147,7 @@ class VaultReport(Struct, kw_only=True):
     records: int
     damaged: list[RecordDamage]
     restored: list[Id]
+    discarded: Omittable[list[Id]] = UNSET
 
 
 class ChangedSeal(Struct, kw_only=True):

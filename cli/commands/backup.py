@@ -131,7 +131,10 @@ def create(
         "sealed_bytes": made.sealed_bytes,
         "expired": list(made.expired),
     }
-    words = "The backup has everything else. See what to do: caretrace health, and caretrace vault verify"
+    words = (
+        "The backup has everything else. See what to do: caretrace health, and caretrace vault verify\n"
+        "Once lost records are sent again or given up, remove their remains: caretrace vault verify --discard"
+    )
     return replace(
         answer_with_damage("The backup is written.", fields, made.damaged, words if made.damaged else None), note=note
     )

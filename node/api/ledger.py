@@ -538,11 +538,14 @@ class Verification:
         return self._answer("ledger", self._tell_ledger)
 
     @route(VERIFY_VAULT.name, reveals=Reveals.RECORDS)
-    async def verify_vault(self, backup: Backup = None) -> VaultLines:
-        """Open every record of this member, compare it with the ledger, and restore it from a backup; with progress."""
+    async def verify_vault(self, backup: Backup = None, discard: bool = False) -> VaultLines:
+        """Open every record of this member, compare it with the ledger, and restore it from a backup; with progress.
+
+        With `discard`, destroy the remains of damaged records that were sent again, or are in `lost-records.txt`.
+        """
         if backup is not None and not await trio.Path(backup).is_dir():
             raise ProblemError(400, "request.invalid", "there is no such folder", field="backup")
-        return self._answer("vault", partial(self._tell_vault, FilePath(backup) if backup else None))
+        return self._answer("vault", partial(self._tell_vault, FilePath(backup) if backup else None, discard))
 
     @route(VERIFY_LOG.name, reveals=Reveals.NETWORK)
     async def verify_log(self) -> AccessLogLines:
@@ -600,11 +603,13 @@ class Verification:
         if bad is not None:
             self._services.on_damage(DatabaseCorruptError(bad.area, bad.why, bad.height))
 
-    async def _tell_vault(self, backup: FilePath | None, write: Write) -> None:
+    async def _tell_vault(self, backup: FilePath | None, discard: bool, write: Write) -> None:
         report = msgspec.Struct()
         async with self._busy["vault"]:
             try:
-                report = _vault_report(await _Run(lambda tell: self._services.inspect(tell, backup)).told(write))
+                report = _vault_report(
+                    await _Run(lambda tell: self._services.inspect(tell, backup, discard)).told(write)
+                )
             except* (VaultFullError, VaultUnreachableError) as errors:
                 report = answers.StoppedJob(stopped=str(errors.exceptions[0]))
         await write(_line(report))
@@ -647,7 +652,10 @@ def _vault_report(found: Findings) -> answers.VaultReport:
         for each in found.damaged
     ]
     restored = [show_id("record", record) for record in found.restored]
-    return answers.VaultReport(ok=not damaged, records=found.records, damaged=damaged, restored=restored)
+    report = answers.VaultReport(ok=not damaged, records=found.records, damaged=damaged, restored=restored)
+    if found.discarded:
+        report.discarded = [show_id("record", record) for record in found.discarded]
+    return report
 
 
 def _log_report(found: LogReport) -> answers.AccessLogReport:

@@ -714,8 +714,9 @@ class Damage:
 
 @dataclass(frozen=True, slots=True)
 class Findings:
-    """The number of checked records, those that are damaged, and those that were restored from a backup."""
+    """The number of checked records, and those that are damaged, were restored from a backup, or were discarded."""
 
     records: int
     damaged: tuple[Damage, ...]
     restored: tuple[bytes, ...] = ()
+    discarded: tuple[bytes, ...] = ()

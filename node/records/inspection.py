@@ -7,9 +7,12 @@ from pathlib import Path
 
 from caretrace.keys.encryption import BlobError, SealError
 from node.contracts.entries import RECORDS, RecordEntry
+from node.contracts.record_state import load_versions
+from node.records.erasure import destroy
 from node.records.held_records import Damage, Findings, HeldRecords
 from node.vault.errors import StoreMismatchError, VaultError, VaultFullError, VaultKeepsError, VaultUnreachableError
 from node.vault.folder import BlobFolder, Folder
+from node.vault.inventory import LOST_RECORDS, read_records
 from node.vault.marked_bucket import MarkedBucket
 from node.vault.rows import DATABASE, SCHEMA, SEGMENTS, unpack_rows
 from node.vault.store_files import STORE
@@ -43,17 +46,19 @@ class Inspection:
         on_findings: gets the result of each run, in the thread of the run.
     """
 
-    def __init__(self, held: HeldRecords, ledger: Ledger, vault: Vault) -> None:
+    def __init__(self, held: HeldRecords, ledger: Ledger, vault: Vault, home: Path) -> None:
         """Look at one member's custody."""
         self._held = held
         self._ledger = ledger
         self._vault = vault
+        self._lost_file = home / LOST_RECORDS
         self.on_findings: Callable[[Findings], None] = lambda _findings: None
 
-    def run(self, progress: Callable[[int, int], None], backup: Path | None = None) -> Findings:
+    def run(self, progress: Callable[[int, int], None], backup: Path | None = None, discards: bool = False) -> Findings:
         """Open every record, in a thread of its own. ``progress`` gets the number of opened and of all records.
 
         With ``backup``, the vault of a backup or an earlier vault folder, restore damaged and missing ones from there.
+        If it ``discards``, destroy the remains of those that were sent again or given up.
 
         Raises:
             VaultFullError, VaultUnreachableError: the inspection cannot continue now. Restored records stay.
@@ -71,11 +76,26 @@ class Inspection:
         if backup:
             self._mend(backup, partial(progress, 0, len(records)))
             damaged = self._damaged(suspects, progress, Vault(BlobFolder(Folder.of_others(backup))))
-        findings = Findings(
-            len(records), tuple(damaged), tuple(sorted({*suspects} - {each.record for each in damaged}))
-        )
+        restored = tuple(sorted({*suspects} - {each.record for each in damaged}))
+        discarded = self._discard([each.record for each in damaged]) if discards else ()
+        losses = tuple(each for each in damaged if not self._held.has_returned(each.record))
+        findings = Findings(len(records), losses, restored, discarded)
         self.on_findings(findings)
         return findings
+
+    def _discard(self, damaged: list[bytes]) -> tuple[bytes, ...]:
+        """Destroy the keys and ciphertexts that nobody waits for, and that each backup would name as a loss."""
+        data_keys, given_up, unreadable = self._held.data_keys, read_records(self._lost_file), {*damaged}
+
+        def is_replaced(record: bytes) -> bool:
+            versions = load_versions(self._ledger.state, record)
+            later = versions[versions.index(record) + 1 :]
+            return self._held.has_returned(record) and not any(map(data_keys.has, unreadable.intersection(later)))
+
+        settled = tuple(each for each in damaged if data_keys.has(each) and (each in given_up or is_replaced(each)))
+        for record in settled:
+            destroy(self._vault, data_keys, record)
+        return settled
 
     def _damaged(
         self, records: list[bytes], progress: Callable[[int, int], None], source: Vault | None = None
@@ -88,13 +108,11 @@ class Inspection:
             damage = look()
             if damage and source and self._put_back(record, entry, source):
                 damage = look()
-            damaged += [damage] if damage and not self._is_no_loss(record) else []
+            damaged += [damage] if damage and self._must_keep(record) else []
         return damaged
 
-    def _is_no_loss(self, record: bytes) -> bool:
-        """Tell whether a record that does not open was sent again, or is being erased."""
-        time_s = self._ledger.head.header.time_ms // 1000
-        return self._held.has_returned(record) or not self._held.must_keep(record, time_s)
+    def _must_keep(self, record: bytes) -> bool:
+        return self._held.must_keep(record, self._ledger.head.header.time_ms // 1000)
 
     def _mend(self, backup: Path, tell: Callable[[], None]) -> None:
         """Put back the rows that a backup has, and accept the bucket that the settings name."""

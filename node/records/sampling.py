@@ -85,7 +85,7 @@ class Sampling(Follower[bytes]):
 
     def on_findings(self, findings: Findings) -> None:
         """Take the result of ``vault verify``, which has read everything, and write the list in the caller's thread."""
-        self._damaged = set()
+        self._damaged, self._lost = set(), read_records(self._lost_file)
         self.missing = dict.fromkeys(each.record for each in findings.damaged if self._is_expected(each.record))
         self._write_list()
 

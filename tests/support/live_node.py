@@ -249,7 +249,7 @@ class MemberNode:
             context, self.vault, self.data_keys, self.clearance, chain.foreseen, self.checked, self.own_log.note_repeats
         )
         self.held = HeldRecords(self.custodian, kept, self.vault, self.data_keys)
-        self.inspection = Inspection(self.held, kept, self.vault)
+        self.inspection = Inspection(self.held, kept, self.vault, self.folder)
         self.label_keys = LabelKeys(self.context, self.data_keys)
         self.labels = Labels(self.context, self.gatekeeper, self.label_keys)
         self.deposits = Deposits(context, self.vault, self.data_keys, self.labels)

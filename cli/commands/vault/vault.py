@@ -55,15 +55,23 @@ def vault() -> None:
     help="Restore damaged or missing records from a backup, or from an earlier vault folder.",
 )
 @click.option("--fetch", is_flag=True, help="Fetch damaged or missing records from other members that have copies.")
+@click.option(
+    "--discard",
+    is_flag=True,
+    help="Destroy the keys and remains of damaged records that were sent again, or that you have listed in "
+    "lost-records.txt. New backups then no longer name them. This cannot be undone.",
+)
 @reading
-def verify_vault(session: Session, backup: Path | None, fetch: bool) -> Answer:
+def verify_vault(session: Session, backup: Path | None, fetch: bool, discard: bool) -> Answer:
     """Open every record that should be here, and compare it with its registration.
 
     The command reads and decrypts each record completely, without storing the content. Exit code 6 if any is damaged or
     missing, with a list. The node serves no damaged records. Only complete and unchanged records are restored. If
     --fetch is interrupted, run the command again.
     """
-    query = f"?backup={quote(str(backup.resolve()))}" if backup else ""
+    if discard and (backup or fetch):
+        raise usage_error("use --discard alone, after --backup and --fetch have restored what they can")
+    query = f"?backup={quote(str(backup.resolve()))}" if backup else "?discard=true" if discard else ""
     report = report_of(session.node, VERIFY_VAULT.path() + query, "opened", "records")
     if "stopped" in report:
         raise CareTraceError("vault.unreachable", f"the vault cannot be used: {as_answer(report, StoppedJob).stopped}")
@@ -74,9 +82,10 @@ def verify_vault(session: Session, backup: Path | None, fetch: bool) -> Answer:
         restored += fetched
         report |= {"ok": not damaged, "damaged": msgspec.to_builtins(damaged), "restored": restored}
     rows = [[each.record, each.code, each.why] for each in damaged]
-    text = facts([("ok", not damaged), ("records", found.records), ("restored", ", ".join(restored) or None)])
+    done, changed = ("discarded", found.discarded or []) if discard else ("restored", restored)
+    text = facts([("ok", not damaged), ("records", found.records), (done, ", ".join(changed) or None)])
     sentence = f"Checked {counted(found.records, 'record')}. Damaged: {len(damaged) or 'none'}."
-    details = f"restored: {', '.join(map(short, restored))}" if restored else ""
+    details = f"{done}: {', '.join(map(short, changed))}" if changed else ""
     checked = Answer(report, text).said(sentence, details, mark=Mark.BAD if damaged else Mark.GOOD)
     if damaged:
         advice = (

@@ -14,6 +14,7 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.contracts.record_state import load_versions
+from node.vault.vault import row_of
 from tests.support.deliveries import Json, Play, hospital
 from tests.support.hospitals import change_record
 from tests.support.provisions import provision
@@ -204,6 +205,14 @@ def remove_content(node: Any, record: bytes) -> None:
     node.vault.remove(node.data_keys.get(record).blob)
 
 
+def damage_content_row(node: Any, record: bytes) -> None:
+    damage_row(node.store.place, row_of(node.data_keys.get(record).blob))
+
+
+def damage_key_row(node: Any, record: bytes) -> None:
+    damage_row(node.store.place, record.hex())
+
+
 def remove_key(node: Any, record: bytes) -> None:
     node.data_keys.destroy(record)
 
@@ -300,3 +309,37 @@ async def test_the_right_date_mends_a_record_after_a_wrong_one_has_made_another(
     other, again = await add(play, b"A letter", date="2024-05-06"), await add(play, b"A letter", date="2023-01-02")
 
     assert (other.get("amends"), again.get("amends")) == (None, lost)
+
+
+async def discard(play: Play, exit_code: int) -> set[bytes]:
+    answer = await play.type("vault", "verify", "--discard", exit_code=exit_code)
+    return {parse_typed_id("r", each) for each in answer.get("discarded", ())}
+
+
+@pytest.mark.parametrize("harm", [remove_content, change_record, damage_content_row, damage_key_row])
+async def test_only_damaged_records_that_were_sent_again_or_given_up_are_discarded(play: Play, harm: Any) -> None:
+    records = await load(play, *map(result, ("sent", "given-up", "awaited", "intact")))
+    for name in ("sent", "given-up", "awaited"):
+        harm(play.node, records[name])
+    await load(play, result("sent"))
+    listed = (IdKind.RECORD.id(records[name]) for name in ("given-up", "intact"))
+    (play.node.folder / "lost-records.txt").write_text("\n".join(listed))
+
+    assert await discard(play, exit_code=6) == {records["sent"], records["given-up"]}
+    assert {name for name, record in records.items() if play.node.data_keys.has(record)} == {"awaited", "intact"}
+
+
+async def test_a_correction_of_the_same_length_does_not_hide_the_loss_of_the_version_before(play: Play) -> None:
+    record = (await add(play, b"HIV positive"))["record"]
+    corrected = await add(play, b"HIV negative", amends=record)
+    remove_content(play.node, first := parse_typed_id("r", record))
+
+    assert corrected["amends"] == record
+    assert (await discard(play, exit_code=6), missing(play)) == (set(), {first})
+
+
+async def test_a_record_is_not_discarded_while_its_replacement_is_damaged_too(play: Play) -> None:
+    for _ in range(2):
+        remove_content(play.node, (await load(play, result("k")))["k"])
+
+    assert await discard(play, exit_code=6) == set()

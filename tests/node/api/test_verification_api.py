@@ -78,7 +78,7 @@ async def test_all_records_are_verified_and_those_that_are_damaged_named(
 ) -> None:
     damaged = Findings(7, (Damage(bytes(32), "vault.damaged", "one byte"),))
 
-    def unreachable(_progress: Callable[[int, int], None], _backup: Path | None) -> Findings:
+    def unreachable(_progress: Callable[[int, int], None], _backup: Path | None, _discards: bool) -> Findings:
         raise VaultUnreachableError("the object store does not answer")
 
     async with operating(services_of(north, chain), tmp_path / "n.sock") as client:
