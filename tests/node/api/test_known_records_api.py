@@ -114,15 +114,18 @@ async def test_a_stored_index_knows_an_erased_record_until_its_facts_are_forgott
     assert not changed & {*node.files()}
 
 
-async def test_a_restarted_node_compares_without_opening_a_record(
+async def test_a_restarted_node_opens_only_the_record_that_a_delivery_repeats(
     play: Play, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    first = await deliver(play, result("k"))
-    monkeypatch.delattr(Vault, "read")
+    first, _ = await deliver(play, result("k")), await deliver(play, result("h"))
+    opened, read = set(), Vault.read
+    monkeypatch.setattr(Vault, "read", lambda vault, blob, offset: opened.add(blob) or read(vault, blob, offset))
 
     restarted = MemberNode("north", play.node.folder, play.chain)
     async with operating(services_of(restarted, play.chain), tmp_path / "2") as play.operator:
         assert (await deliver(play, result("k")))["record"] == first["record"]
+
+    assert opened == {restarted.data_keys.get(parse_typed_id("r", first["record"])).blob}
 
 
 async def test_only_the_patient_can_have_an_erased_record_forgotten(play: Play) -> None:
