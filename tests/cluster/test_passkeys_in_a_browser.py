@@ -225,7 +225,7 @@ def test_a_key_file_gets_a_passkey_and_remains_where_passkeys_have_no_secret(
         phone.press("#other-ways summary")
         phone.write("#open [name=file]", key_file)
         phone.press("#open button")
-        phone.see("#said", "angemeldet")
+        phone.see("#said", "Sie sind angemeldet")
         phone.open(f"{north}#openers")
         phone.press("summary", "hinzufügen")
         phone.write("#add [name=name]", "Olga Müller")
