@@ -10,6 +10,7 @@ from node.contracts.entries import RECORDS, RecordEntry
 from node.contracts.record_state import load_versions
 from node.records.erasure import destroy
 from node.records.held_records import Damage, Findings, HeldRecords
+from node.records.lost_exclusions import content_digest
 from node.vault.errors import StoreMismatchError, VaultError, VaultFullError, VaultKeepsError, VaultUnreachableError
 from node.vault.folder import BlobFolder, Folder
 from node.vault.inventory import LOST_RECORDS, read_records
@@ -88,6 +89,8 @@ class Inspection:
         data_keys, given_up, unreadable = self._held.data_keys, read_records(self._lost_file), {*damaged}
 
         def is_replaced(record: bytes) -> bool:
+            if not content_digest(data_keys, record):  # An equal length is too weak a reason to destroy a key.
+                return False
             versions = load_versions(self._ledger.state, record)
             later = versions[versions.index(record) + 1 :]
             return self._held.has_returned(record) and not any(map(data_keys.has, unreadable.intersection(later)))

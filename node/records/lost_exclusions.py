@@ -46,8 +46,8 @@ def has_returned(state: StateReader, data_keys: DataKeys, version: bytes, outlin
     """Tell whether a later version that is here has the content of a lost one; without facts, its length."""
     versions = load_versions(state, version)
     later = [each for each in versions[versions.index(version) + 1 :] if data_keys.has(each)]
-    if later and (content := _content_of(data_keys, version)):
-        return any(_content_of(data_keys, each) == content for each in later)
+    if later and (content := content_digest(data_keys, version)):
+        return any(content_digest(data_keys, each) == content for each in later)
     lost = outline_of(version) if later else None
     return lost is not None and any(each and each.size_bytes == lost.size_bytes for each in map(outline_of, later))
 
@@ -126,7 +126,7 @@ def _may_be_linked(own: Outline, known: VersionFacts | None, doubt: _Doubt) -> b
     return not lost.categories.isdisjoint(_LETTERS) and not own.categories.isdisjoint(lost.categories)
 
 
-def _content_of(data_keys: DataKeys, version: bytes) -> str:
+def content_digest(data_keys: DataKeys, version: bytes) -> str:
     """Return the digest of a version's content; empty if it is unknown."""
     known = _facts_of(data_keys, version)
     return known.facts.content if known and known.facts else ""

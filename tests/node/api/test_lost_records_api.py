@@ -14,6 +14,7 @@ from caretrace.protocol.consent import Exclude
 from caretrace.protocol.ids import IdKind
 from caretrace.protocol.record import RequestErasure
 from node.contracts.record_state import load_versions
+from node.records.fact_index import FACTS
 from node.vault.vault import row_of
 from tests.support.deliveries import Json, Play, hospital
 from tests.support.hospitals import change_record
@@ -343,3 +344,14 @@ async def test_a_record_is_not_discarded_while_its_replacement_is_damaged_too(pl
         remove_content(play.node, (await load(play, result("k")))["k"])
 
     assert await discard(play, exit_code=6) == set()
+
+
+async def test_an_equal_length_is_no_reason_to_discard_a_version_whose_digest_is_lost(play: Play) -> None:
+    record = (await add(play, b"HIV positive"))["record"]
+    await add(play, b"HIV negative", amends=record)
+    remove_content(play.node, first := parse_typed_id("r", record))
+    play.node.data_keys.forget_known(FACTS + first)
+
+    findings = play.node.inspection.run(lambda *_: None, discards=True)
+
+    assert (findings.discarded, play.node.data_keys.has(first)) == ((), True)
