@@ -1,6 +1,6 @@
 """Finds the lost record that a delivered content fills.
 
-The key of a record's commitment is lost with the record, so nobody can prove that a content is the same. The node
+If a record is lost with its facts and the key of its commitment, nobody can prove that a content is the same. The node
 compares what the ledger still has: patient, categories, days and the exact length. The content becomes the next
 version of the lost record, so its id, labels and exclusions stay. Everything here blocks on the disk.
 """
