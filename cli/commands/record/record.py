@@ -95,7 +95,7 @@ from cli.progress import Progress
 from cli.questions import confirm
 from cli.summary import Mark, Summary, counted, listed, size, when
 from cli.times import CLINICAL_DATE, END
-from cli.writing import answer, write
+from cli.writing import answer, reworded, write
 
 if TYPE_CHECKING:
     from caretrace.client.reading import Reading
@@ -178,6 +178,10 @@ def add(
     )
     notes = [*missing_in(path.name, filed), *(f"guessed: {guess}" for guess in filed.guesses)]
     notes += [NOT_COMPARED] if NOT_COMPARED in deposited.guesses else []
+    if (lost := deposited.amends) and not again:
+        added = replace(added, fields=added.fields | {"amends": lost})
+        added = reworded(added, lambda: "The file replaces a lost record.", keeps_fields=True)
+        notes.append(f"it becomes the next version of the lost record {lost}: category, date and length match")
     return replace(added, note="\n".join(filter(None, (added.note, *notes))))
 
 

@@ -168,6 +168,18 @@ async def test_a_lost_file_that_is_added_again_fills_its_record_once(play: Play,
     assert (again["amends"], other.get("amends"), missing(play)) == (lost, None, set())
 
 
+@pytest.mark.parametrize("flags", [(), ("--no-wait",)])
+async def test_record_add_names_the_lost_record_that_a_file_replaces(play: Play, flags: tuple[str, ...]) -> None:
+    (letter := play.node.folder / "letter.txt").write_text("A letter")
+    command = ("record", "add", str(letter), "--patient", play.patient({}), "--category", "document")
+    with lost_afterwards(play):
+        lost = await play.type(*command)
+
+    again = await play.type(*command, *flags)
+
+    assert (lost.get("amends"), again.get("amends")) == (None, lost["record"])
+
+
 @pytest.mark.parametrize("once", ["true", "false"])
 async def test_a_record_that_was_erased_after_the_backup_does_not_return(play: Play, once: str) -> None:
     with lost_afterwards(play):
