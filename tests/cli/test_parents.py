@@ -72,6 +72,7 @@ def test_a_parent_closes_the_file_and_erases_all_but_what_is_closed_to_him(desk:
     done = desk(f"patient close --patient {child} --as dad --yes")
 
     assert (done["erasures"], desk(f"record erasure {closed}")["status"]) == ([record], "not-requested")
+    assert done["withheld"]
     line = desk(f"audit patient {child} --prove")["entries"][-1]
     assert (line["action"], line["detail"][:22]) == ("request-erasure", "signed by the guardian")
 

@@ -6,7 +6,7 @@ import click
 
 from caretrace.answers.record import Record
 from caretrace.client.errors import usage_error
-from caretrace.client.http import as_answer
+from caretrace.client.http import Json, as_answer
 from caretrace.client.lookup import ask, find_acting, person_of
 from caretrace.client.people import linked_dids
 from caretrace.client.record_lists import list_records
@@ -63,7 +63,9 @@ def close_file(session: Session, who: str | None, patient: str | None, yes: bool
             calls = [RequestErasure(IdKind.RECORD.parse(each)) for each in asked]
             commit_each(session, key, secrets, "record.request_erasure", calls)
             erased += asked
-    fields = {"patient": did, "exclusion": exclusion, "erasures": erased}
+    fields: Json = {"patient": did, "exclusion": exclusion, "erasures": erased}
+    if ward and (closed or list_records(session, did).is_withheld):
+        fields["withheld"] = True
     notes = [f"to open the file again: caretrace consent end-exclusion {exclusion} --as {shlex.quote(key.name)}"]
     notes += ["each hospital's answer: caretrace record erasure RECORD"] if erased else []
     notes += ["records that the hospital closes to guardians are not erased"] if ward else []

@@ -171,7 +171,9 @@ async def close_file(s: Scene) -> None:
     # Hospitals copy nothing more, not even for the patient.
     s.person.undecided |= {*s.person.numbers}
     for fact in s.world.facts_of(s.person):
-        if (fact.record or fact.is_imported) and fact.hospital == s.person.home:
+        # A guardian cannot erase what the hospital hides from them. The command must say so.
+        is_hidden = closed.get("withheld") and fact.now.labels and fact.record not in closed["erasures"]
+        if (fact.record or fact.is_imported) and fact.hospital == s.person.home and not is_hidden:
             fact.is_erased, fact.is_lost = True, False
 
 
