@@ -270,7 +270,7 @@ class Registrar:
             log.info("registered %s without a key", encode_did(did))
         return PatientFile(did, is_new=owner is None)
 
-    async def recover(self, number: str, person: Demographics) -> bytes | None:
+    async def recover(self, number: str, person: Demographics, *, stores_name: bool = True) -> bytes | None:
         """Give an unused number back to its file without a key, if a restoration has parted them. Return that file."""
         if not self.is_on or number.startswith("|"):
             return None
@@ -278,7 +278,10 @@ class Registrar:
             seed = await in_thread(self._derived_seed, [number], person)
             if seed is None or PEOPLE.get(self._context.state, did := public_key_of(seed)) is None:
                 return None
-            await self._link(did, [number], person)
+            if stores_name:
+                await self._link(did, [number], person)
+            else:
+                await self._numbers.link(did, [number])
         return did
 
     async def register_in_place_of(self, wrong: bytes) -> bytes:

@@ -232,8 +232,9 @@ class Admissions:
     async def _recover(self, numbers: Sequence[str], subject: Subject) -> None:
         """Find the files that a restoration has parted from some numbers. Once these are out of use, nothing would."""
         for number in numbers:
-            if await self._owner([number]) is None and not await in_thread(self._registrar.is_forgotten, [number]):
-                await self._registrar.recover(number, demographics_of([subject.resource]))
+            if await self._owner([number]) is None:
+                is_forgotten = await in_thread(self._registrar.is_forgotten, [number])
+                await self._registrar.recover(number, demographics_of([subject.resource]), stores_name=not is_forgotten)
 
     async def _merge(self, number: str, merged: Sequence[str], event: str) -> None:
         """Give both numbers to the file that has one of them. Two files are joined only by a person."""
