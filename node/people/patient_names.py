@@ -261,6 +261,11 @@ class PatientNumbers:
         """Return how a number was moved between patients, the oldest move first."""
         return self._about(number).moves
 
+    def former_files(self, patient: bytes) -> list[tuple[str, bytes]]:
+        """Return a patient's numbers that other files had before, with each of these files."""
+        moves = ((number, each.source) for number in self.numbers_of(patient) for each in self.moves(number))
+        return [(number, source) for number, source in moves if source != patient]
+
     def merge_moves(self, told: Iterable[MovedNumber]) -> list[MovedNumber]:
         """Repeat the moves that this store has missed, each once. Return the stored moves that are not among them."""
         with self._changing:

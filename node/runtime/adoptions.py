@@ -23,7 +23,7 @@ from node.access_log.login_journal import opened_line, seal_journals
 from node.access_log.seals import OwnLog
 from node.backup.sets import OLD_KEY_FILE, TRADE, move_restored_log
 from node.config import Home
-from node.contracts.entries import MEMBER_KEYS, PREDECESSORS, RECORDS
+from node.contracts.entries import MEMBER_KEYS, PEOPLE, PREDECESSORS, RECORDS, Patient
 from node.contracts.own_log import SEALS
 from node.contracts.record_state import load_holders, load_versions, own_holders
 from node.mail.mailer import MailStore
@@ -40,6 +40,7 @@ from node.records.access import adopt_release
 from node.records.classification import DeniedTopics
 from node.records.deposits import adopt_withdrawal, copy_withdrawal
 from node.records.held_records import load_links
+from node.records.labels import CHAIN_LENGTH_MAX
 from node.records.misfiled import link_by_facts
 from node.records.registrations import current_id, owed_in
 from node.records.search_index import request_indexing
@@ -53,6 +54,7 @@ from node.vault.store import Store
 from node.vault.store_files import StorePlace
 from node.vault.vault import Vault
 from node.views.people import all_patients
+from node.views.rendering import chain
 from storage.sqlite import FileDamagedError
 
 if TYPE_CHECKING:
@@ -194,7 +196,8 @@ class _Adoption:
         renamed = partial(parts.patient_names.adopted_number, self._names, self._member)
         await in_thread(adopt_desk_notes, self._keys, parts.data_keys, renamed)
         await in_thread(adopt_relations, self._keys, parts.data_keys)
-        await in_thread(adopt_source, self._keys, parts.data_keys)
+        await in_thread(adopt_source, self._keys, parts.data_keys, patients)
+        await in_thread(self._take_moves, patients)
         await parts.closures.adopt(self._keys)
         for patient in patients:
             await in_thread(parts.patient_names.adopt_patient, self._names, self._member, patient)
@@ -233,6 +236,16 @@ class _Adoption:
 
     def _patients(self) -> list[bytes]:
         return [did for did, _ in all_patients(self._ledger)]
+
+    def _take_moves(self, patients: list[bytes]) -> None:
+        """Keep where each record went that has left its file with a number."""
+        state, own = self._ledger.state, self._parts.patient_numbers
+        for source in {source for patient in patients for _, source in self._numbers.former_files(patient)}:
+            person = PEOPLE.get(state, source)
+            newest = person.newest_record if isinstance(person, Patient) else None
+            for record, _ in chain(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX):
+                if (move := self._numbers.record_move(record)) and move.result and not own.record_move(record):
+                    own.keep_record_move(record, move)
 
     def _take_record(self, keys: DataKeys, record: bytes, is_owed: bool) -> None:
         """Keep a record that this member holds now, or must register. Of any other, remove the ciphertext."""

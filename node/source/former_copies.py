@@ -4,7 +4,7 @@ Only a file's list of copies tells which resource a record is. A record that it 
 EHR, and an undone merge would be followed again. Everything here blocks on the disk.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 from msgspec.structs import replace
@@ -21,13 +21,26 @@ from node.vault.data_keys import DataKeys
 _ADOPTED = "adoptedcopies"
 
 
-def adopt_source(old: DataKeys, own: DataKeys) -> None:
+def adopt_source(old: DataKeys, own: DataKeys, patients: Iterable[bytes]) -> None:
     """Keep a predecessor's visits and lists of copies. The lists count once this hospital reads the same EHR."""
     Histories(own).adopt(old)
-    rows = own.rows(_ADOPTED)
     for patient in {name for kind in (COPIES, _ADOPTED) for name, _ in old.rows(kind).items()}:
-        theirs = [*filter(None, [read_row(old.rows(COPIES), patient, Copies)]), *_adopted(old, patient)]
-        rows.put(patient, msgspec.msgpack.encode(theirs + [e for e in _adopted(own, patient) if e not in theirs]))
+        _adopt(own, patient, _all_lists(old, patient))
+    # A file that nobody has read since it got a number is still listed under the number's former file.
+    numbers = PatientNumbers(old)
+    for patient in patients:
+        for number, source in numbers.former_files(patient):
+            left = [replace(each, numbers=(*each.numbers, number)) for each in _all_lists(old, source)]
+            _adopt(own, patient, [*_all_lists(old, patient), *left])
+
+
+def _adopt(own: DataKeys, patient: bytes, lists: list[Copies]) -> None:
+    others = [each for each in _adopted(own, patient) if each not in lists]
+    own.rows(_ADOPTED).put(patient, msgspec.msgpack.encode(lists + others))
+
+
+def _all_lists(data_keys: DataKeys, patient: bytes) -> list[Copies]:
+    return [*filter(None, [read_row(data_keys.rows(COPIES), patient, Copies)]), *_adopted(data_keys, patient)]
 
 
 def _adopted(data_keys: DataKeys, patient: bytes) -> list[Copies]:
@@ -59,8 +72,7 @@ class FormerCopies:
                 copies.separated = separated | copies.separated
 
     def _lists(self, patient: bytes, own: Copies) -> Iterator[Copies]:
-        moves = (each for number in self._numbers.numbers_of(patient) for each in self._numbers.moves(number))
-        for did in dict.fromkeys((patient, *(each.source for each in moves))):
+        for did in dict.fromkeys((patient, *(source for _, source in self._numbers.former_files(patient)))):
             if did != patient and (left := read_row(self._data_keys.rows(COPIES), did, Copies)):
                 yield left
             for adopted in _adopted(self._data_keys, did):

@@ -38,7 +38,7 @@ def succeed(town, *, erased=b"", **settings):
         new.vault.copy_from(old.vault, key.blob, old.vault.size_bytes(key.blob))
         new.data_keys.keep(record, key)
     new.patient_search.names.adopt_patient(old.patient_search.names, "north", PIA.key)
-    adopt_source(old.data_keys, new.data_keys)
+    adopt_source(old.data_keys, new.data_keys, ())
     town.start(searches=(ALLERGY,), **settings)
     town.grant()
 
