@@ -45,6 +45,7 @@ from node.member.context import MemberContext
 from node.member.threads import in_thread
 from node.member.together import Batcher
 from node.records.held_records import Details, find_label_key, pack_details, read_details, show_date
+from node.records.id_checks import new_blob_id
 from node.records.labels import Labels, group_tags, without_labels
 from node.records.registrations import Registration, Registrations, current_id
 from node.vault.data_keys import DataKey, DataKeys
@@ -90,6 +91,7 @@ class About:
         overrides: ``category`` or ``date``, if a person wants this correction's values to replace the record's.
         is_written_date: its days only say when it was written, so they do not change a record's clinical days.
         repeats: the erased record that this one adds again.
+        resource_id: the sender's lasting name for the resource, such as ``Condition/a7``; empty if it has none.
     """
 
     patient: bytes
@@ -103,6 +105,7 @@ class About:
     overrides: tuple[str, ...] = ()
     is_written_date: bool = False
     repeats: bytes | None = None
+    resource_id: str = ""
 
     @property
     def year(self) -> int:
@@ -207,7 +210,7 @@ class Deposits:
         tags = await self._labels.for_record(about.patient, about.sensitivities)
         key = new_data_key()
         sealer, digest = BlobSealer(key), begin_digest()
-        blob, file = self._vault.begin()
+        blob, file = self._begin(about)
         with file:
             await self._write(file, sealer, content, digest.update)
             if not sealer.size_bytes:
@@ -318,11 +321,14 @@ class Deposits:
         """Write the ciphertext of one record under a temporary name. ``_store`` makes it permanent. This blocks."""
         if not content:
             raise DepositError("record.empty", "the record is empty")
-        key, (blob, file) = new_data_key(), self._vault.begin()
+        key, (blob, file) = new_data_key(), self._begin(about)
         sealer = BlobSealer(key)
         files.enter_context(file).write(sealer.update(content) + sealer.finish())
         pointer = self._pointer(about, blob, len(content), sealer.commitment)
         return NewRecord(planned.kinds, planned.tags, sealer.commitment, pointer), DataKey(key, blob, 0), file
+
+    def _begin(self, about: About) -> tuple[bytes, BlobWriter]:
+        return self._vault.begin(new_blob_id(self._data_keys.digest, about.resource_id))
 
     def _pointer(self, about: About, blob: bytes, size_bytes: int, commitment: bytes) -> bytes:
         details = pack_details(Details(about.categories, about.days))

@@ -61,7 +61,7 @@ from node.records.held_records import HeldRecords, RecordLinks
 from node.records.lost_records import filled_by
 from node.records.medicines import lacking_medicine, stored_json, with_medicine
 from node.records.patient_check import has_uncompared, stranger_in
-from node.records.record_identity import SEVERAL, How, merges_in
+from node.records.record_identity import SEVERAL, How, lasting_id, merges_in
 from storage.ledger import Ledger
 
 log = logging.getLogger("caretrace.custody")
@@ -443,6 +443,9 @@ class Filing:
         found = [each for each in found if file.ids(known.first_of(each))[-1] == each]
         for erased in map(known.first_of, filter(known.is_erased, found)):
             raise _error_of_erasure(erased, f"the patient has erased a record of this kind, day and length ({erased})")
+        found = [
+            each for each in found if each in twins.equal or not known.lost.had_other_id(lost[each], delivery.facts)
+        ]
         if not found:
             return delivery, about
         return changed(delivery, about=replace(delivery.about, amends=found[0])), replace(about, amends=found[0])
@@ -560,7 +563,8 @@ class Filing:
             raise _error_of_withdrawal()
         _require_few_labels(filed)
         _require_guessed(denied, filed, found.guessed_labels)
-        return replace(filed, withdraws=found.is_withdrawn), (*found.guesses, *delivery.warnings)
+        filed = replace(filed, withdraws=found.is_withdrawn, resource_id=lasting_id(delivery.facts))
+        return filed, (*found.guesses, *delivery.warnings)
 
 
 async def _with_documents(entries: Sequence[Entry]) -> list[tuple[Delivery, list[dict[str, Any]]]]:

@@ -65,6 +65,7 @@ from node.records.record_identity import (
     has_lasting_id,
     is_lookalike,
     is_unchanged,
+    lasting_id,
     name_keys,
     paired,
     search_keys,
@@ -929,7 +930,8 @@ class Planner:
             if not delivery.how.is_new:
                 return Decision("ask", erased[0], "it may be a record that the patient has erased", tuple(erased))
         for version, first in firsts.items():
-            if first not in erased and not self._has_other_id(first, step):
+            is_other = known.lost.had_other_id(self._lost[version], delivery.facts)
+            if first not in erased and not is_other and not self._has_other_id(first, step):
                 del self._lost[version]
                 return Decision("corrected", first, _WAS_LOST)
         return None
@@ -1047,6 +1049,7 @@ class Planner:
             about, step.guesses = replace(about, withdraws=decision.answer == "withdrawn"), found.guesses
         if decision.answer == "different" and decision.record:
             about = replace(about, repeats=self._file.ids(decision.record)[-1])
+        about = replace(about, resource_id=lasting_id(step.delivery.facts))
         step.about, step.topics = about, frozenset({*about.sensitivities, *{GENETICS} & {*about.categories}})
 
     def _stated_topics(self, step: Step) -> frozenset[str]:

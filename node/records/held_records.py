@@ -249,7 +249,9 @@ class Knowledge:
             with suppress(SealError):
                 location = self._data_keys.open_pointer(entry.pointer, entry.commitment)
                 categories, days = read_details(entry, location)
-                return Outline(frozenset(categories), days, location.size_bytes, entry.height, entry.time_ms)
+                return Outline(
+                    frozenset(categories), days, location.size_bytes, entry.height, entry.time_ms, location.blob
+                )
         return None
 
     def known(self, record: bytes) -> RecordFacts | None:

@@ -31,6 +31,7 @@ class Outline(NamedTuple):
     size_bytes: int
     height: int
     time_ms: int
+    blob: bytes
 
 
 Outliner = Callable[[bytes], Outline | None]

@@ -1,8 +1,8 @@
 """Finds the lost record that a delivered content fills.
 
 If a record is lost with its facts and the key of its commitment, nobody can prove that a content is the same. The node
-compares what the ledger still has: patient, categories, days and the exact length. The content becomes the next
-version of the lost record, so its id, labels and exclusions stay. Everything here blocks on the disk.
+compares what the ledger still has: patient, categories, days, the exact length, and a check of the resource's id. The
+content becomes the next version of the lost record, so its id, labels and exclusions stay. Everything here blocks.
 """
 
 from collections.abc import Container, Iterable, Iterator
@@ -13,12 +13,15 @@ from weakref import WeakKeyDictionary
 
 from node.contracts.entries import PEOPLE, RECORDS, Patient
 from node.contracts.record_state import load_versions
+from node.fhir.facts import Facts
 from node.records.deposits import About
 from node.records.fact_index import StoredIndex
 from node.records.held_records import HeldRecords
+from node.records.id_checks import is_of_other_resource
 from node.records.inspection import find_damage
 from node.records.labels import CHAIN_LENGTH_MAX
 from node.records.lost_exclusions import Outline, is_lost
+from node.records.record_identity import lasting_id
 from node.vault.data_keys import DataKeys
 from node.views.rendering import chain
 from storage.ledger import Ledger
@@ -67,6 +70,10 @@ class LostRecords:
         """Return those of some versions that are unreadable, although the node may have their facts."""
         unreadable = filter(self.is_unreadable, versions)
         return {each: outline for each in unreadable if (outline := self._held.knowledge().outline(each))}
+
+    def had_other_id(self, lost: Outline, new: Facts) -> bool:
+        """Tell whether the ledger shows that a lost version was another resource than a new one."""
+        return is_of_other_resource(self._data_keys.digest, lost.blob, lasting_id(new))
 
     def _lost_between(self, newest: bytes | None, seen: bytes | None) -> Iterator[tuple[bytes, Outline]]:
         state, knowledge = self._ledger.state, self._held.knowledge()

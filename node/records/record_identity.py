@@ -374,6 +374,11 @@ def has_lasting_id(facts: Facts) -> bool:
     return bool(address.name) and not facts.has_position and (address.server != EVERYWHERE or facts.is_served)
 
 
+def lasting_id(facts: Facts) -> str:
+    """Return a resource's type and id; empty unless they name it for good."""
+    return facts.address.name if has_lasting_id(facts) else ""
+
+
 def _is_one_source(one: Address, other: Address) -> bool:
     if {one.server, other.server}.isdisjoint(("", EVERYWHERE)):
         return one.server == other.server

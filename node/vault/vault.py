@@ -190,9 +190,9 @@ class Vault:
         self.store = store
         self.moving = Lock()
 
-    def begin(self) -> tuple[bytes, BlobWriter]:
-        """Begin a new blob. Return its id and its writer."""
-        blob = random(BLOB_ID_BYTES)
+    def begin(self, blob: bytes = b"") -> tuple[bytes, BlobWriter]:
+        """Begin a new blob, by default with a random id. Return its id and its writer."""
+        blob = blob or random(BLOB_ID_BYTES)
         return blob, self.begin_again(blob)
 
     def begin_again(self, blob: bytes) -> BlobWriter:

@@ -131,12 +131,46 @@ async def test_an_excluded_report_that_returns_in_another_form_stays_closed_with
 
 async def test_a_lookalike_that_fills_an_excluded_record_does_not_open_the_real_one(play: Play) -> None:
     with lost_afterwards(play):
-        excluded = (await load(play, result("k")))["k"]
+        excluded = (await load(play, result("1")))["1"]  # Such an id may be a position, so it has no check.
         exclude(play, excluded)
 
-    again = await load(play, result("h")) | await load(play, result("k"))
+    again = await load(play, result("2")) | await load(play, result("1"))
 
-    assert "k" in closed(play, excluded, again)
+    assert load_versions(play.chain.kept.state, again["2"])[0] == excluded
+    assert "1" in closed(play, excluded, again)
+
+
+@pytest.mark.parametrize("once", ["true", "false"])
+async def test_a_resource_of_the_same_day_and_length_fills_only_the_lost_record_with_its_id(
+    play: Play, once: str
+) -> None:
+    own, other = (json.dumps(result(name)).encode() for name in "kh")
+    with lost_afterwards(play):
+        lost = (await add(play, own, once=once))["record"]
+
+    await add(play, other, once=once)
+
+    assert missing(play) == {parse_typed_id("r", lost)}
+    assert ((await add(play, own, once=once))["amends"], missing(play)) == (lost, set())
+
+
+async def test_lost_lookalikes_that_return_in_another_order_keep_their_records(play: Play) -> None:
+    with lost_afterwards(play):
+        lost = await load(play, *map(result, "abc"))
+
+    again = await load(play, *map(result, "cab"))
+
+    assert {name: load_versions(play.chain.kept.state, record)[0] for name, record in again.items()} == lost
+
+
+async def test_a_lost_record_whose_blob_id_has_no_check_is_still_filled(play: Play) -> None:
+    with lost_afterwards(play), pytest.MonkeyPatch.context() as earlier_release:
+        earlier_release.setattr("node.records.deposits.new_blob_id", lambda *_: bytes(range(16)))
+        await load(play, result("k"))
+
+    await load(play, result("k"))
+
+    assert missing(play) == set()
 
 
 async def test_the_exclusion_of_a_lost_result_covers_the_report_that_names_it(play: Play) -> None:

@@ -70,10 +70,13 @@ MEETINGS = {
     "a moved number stays moved": "admit restore correct_wrong_claim change_hospital pass_hours restore",
     "a rollback does not undo a move": "admit restore correct_wrong_claim pass_hours roll_back",
     "an entry does not replace a lost one": "admit back_up label_entry restore add_entry correct_number get_key",
+    "a successor withdraws a moved entry": "correct_wrong_claim merge_hospital delete_entry",
+    "a lookalike hides no loss": "import_record roll_back import_record bring_to_emergency_ward",
 }
 MEETINGS_WITH_READS = {
     "a successor finds a restored file": "declare_treatment restore merge_hospital get_key",
     "a new number finds a restored file": "declare_treatment restore correct_number get_key",
+    "a new number finds a file without a name": "declare_treatment forget restore correct_number get_key",
     "lists and searches name a record in doubt": "get_key grant exclude_record restore admit add_entry",
 }
 
