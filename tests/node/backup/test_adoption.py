@@ -119,6 +119,7 @@ class Merger(Hospitals):
             opened=SimpleNamespace(ledger=self.chain.kept),
             genesis=self.chain.genesis,
             patient_names=self.names(east),
+            patient_numbers=east.patient_numbers,
             capture=SimpleNamespace(store=None),
             trade_problem="",
             newcomers=Newcomers(east.context, east.data_keys, east.labels, east.key_boxes),
