@@ -156,6 +156,7 @@ def test_after_a_lost_disk_without_a_backup_the_records_come_back_that_another_h
     shutil.copy(network.folder / "genesis.json", east.home)
     network.start("east")
     until(network.is_level)
+    until(lambda: all(peer["connected"] for peer in network.status("east")["peers"]))
     restored = network.ask("vault", "verify", "--fetch", "--node", "east")["restored"]
     network.kill("west")
 
