@@ -328,7 +328,8 @@ class Deposits:
         return NewRecord(planned.kinds, planned.tags, sealer.commitment, pointer), DataKey(key, blob, 0), file
 
     def _begin(self, about: About) -> tuple[bytes, BlobWriter]:
-        return self._vault.begin(new_blob_id(self._data_keys.digest, about.resource_id))
+        blob = new_blob_id(self._data_keys.digest, about.resource_id)
+        return blob, self._vault.begin_again(blob)
 
     def _pointer(self, about: About, blob: bytes, size_bytes: int, commitment: bytes) -> bytes:
         details = pack_details(Details(about.categories, about.days))

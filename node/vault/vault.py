@@ -190,13 +190,13 @@ class Vault:
         self.store = store
         self.moving = Lock()
 
-    def begin(self, blob: bytes = b"") -> tuple[bytes, BlobWriter]:
-        """Begin a new blob, by default with a random id. Return its id and its writer."""
-        blob = blob or random(BLOB_ID_BYTES)
+    def begin(self) -> tuple[bytes, BlobWriter]:
+        """Begin a new blob. Return its id and its writer."""
+        blob = random(BLOB_ID_BYTES)
         return blob, self.begin_again(blob)
 
     def begin_again(self, blob: bytes) -> BlobWriter:
-        """Begin a blob again that was removed or lost, under the same id."""
+        """Begin a blob under a given id: a new one, or that of a blob that was removed or lost."""
         return BlobWriter(
             blob, _RowOrFile(blob, self.store, self.files) if self.store else self.files.begin(blob.hex())
         )
