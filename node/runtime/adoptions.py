@@ -196,8 +196,9 @@ class _Adoption:
         renamed = partial(parts.patient_names.adopted_number, self._names, self._member)
         await in_thread(adopt_desk_notes, self._keys, parts.data_keys, renamed)
         await in_thread(adopt_relations, self._keys, parts.data_keys)
-        await in_thread(adopt_source, self._keys, parts.data_keys, patients)
-        await in_thread(self._take_moves, patients)
+        moved_to = await in_thread(lambda: [*filter(self._numbers.former_files, patients)])
+        await in_thread(adopt_source, self._keys, parts.data_keys, moved_to)
+        await in_thread(self._take_moves, moved_to)
         await parts.closures.adopt(self._keys)
         for patient in patients:
             await in_thread(parts.patient_names.adopt_patient, self._names, self._member, patient)
