@@ -91,6 +91,14 @@ def test_the_laws_hold_where_features_meet(name: str) -> None:
     assert (len(report.steps), report.refusals, report.breaches) == (len(events.split()), {}, {}), str(report)
 
 
+def test_a_file_that_a_new_number_finds_after_a_restoration_gets_no_forgotten_name() -> None:
+    report = short_story("declare_treatment forget restore correct_number freeze_file", seed=ASKING_AT_THE_END)
+
+    at_the_desk = [each for each in report.trace if "$ caretrace patient find" in each][-1]
+
+    assert '"member": "north", "name": null, "birth_date": null' in at_the_desk
+
+
 def test_a_planted_fault_is_told_in_sentences() -> None:
     report = short_story("get_key", "own_file")
 
