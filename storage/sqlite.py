@@ -11,7 +11,8 @@ from typing import Literal
 
 from storage.files import make_folder
 
-DAMAGED = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB}
+DAMAGED = {sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_TOOBIG}
+"""No value that we store is near SQLite's limit of 1 GB, so one that is too big has a damaged length."""
 BUSY_S = 30.0
 
 

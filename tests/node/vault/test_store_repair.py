@@ -80,6 +80,26 @@ def test_after_a_check_no_bit_in_the_head_of_a_page_makes_a_row_absent(whole: Pa
             assert part == "items" or not damaged, "an index costs no row"
 
 
+@pytest.mark.parametrize("is_checked_first", [True, False])
+def test_a_row_that_claims_a_gibibyte_is_damaged_and_costs_no_other(store: Store, is_checked_first: bool) -> None:
+    page = pages_of(store.place, "items")[1] * PAGE_BYTES
+    content = bytearray(store.place.database.read_bytes())
+    # In SQLite's format, the places of a page's cells follow its 8 bytes of head. This is cell 50.
+    cell = page + int.from_bytes(content[page + 108 : page + 110])
+    slot, tag = content[cell + 1 : cell + 2], content[cell + 6 : cell + 24]
+    length, columns = bytes.fromhex("848080801a"), bytes.fromhex("08 00 30 888080800c")
+    changed = length + slot + columns + tag
+    content[cell : cell + len(changed)] = changed
+    store.place.database.write_bytes(content)
+
+    if is_checked_first:
+        store.check_database()
+    rows = [row for _, _, row in store.scan()]
+
+    assert (len(rows), rows.count(None)) == (len(ROWS), 1)
+    assert damage_of(store.place.database) == ""
+
+
 def test_the_rows_of_a_lost_page_read_as_damaged_until_copies_put_them_back(store: Store, whole: Path) -> None:
     with store.place.database.open("r+b") as file:
         file.seek(pages_of(store.place, "items")[2] * PAGE_BYTES)
