@@ -34,6 +34,17 @@ COMES_BACK_LATER = """
     document.dispatchEvent(new Event('visibilitychange', { bubbles: true }));
     Date.now = now;"""
 SLOW_CALLS = SLOW_TRAIL.replace("/v1/looks", "/v1/transactions")
+# Scrolls to the end, waits until the page has tried two more requests, and returns how far it has moved since.
+READS_THE_END = """
+    const [ask, done] = [window.fetch, arguments[0]];
+    scrollTo(0, document.body.scrollHeight);
+    const end = scrollY;
+    let tries = 0;
+    window.fetch = (...request) => {
+      tries += 1;
+      if (tries === 2) done({ end, moved: scrollY - end });
+      return ask(...request);
+    };"""
 KEEPS_NOTHING = """
     const refuse = () => { throw new DOMException('The operation is insecure.', 'SecurityError'); };
     Object.defineProperty(window, 'indexedDB', { value: { open: refuse } });
@@ -59,6 +70,24 @@ def see_kept(phone: Browser) -> None:
     """Wait until the page has signed and kept a call. An earlier request may show the same message a moment before."""
     phone.see("#said", "What you did is kept")
     until(phone.outbox)
+
+
+def wait_on_the_account_page(phone: Browser, page: str, network: RunningNetwork) -> None:
+    """Have pia sign a consent without a connection, and open *Account*."""
+    sign_in(phone, page, network, "pia")
+    phone.press("nav a", "Account")
+    phone.see("#sign-out")  # Without a connection, only pages open that were open before.
+    phone.press("nav a", "Sharing")
+    phone.press("#let-in")
+    phone.press(".choice", "South Hospital")
+    phone.connect(is_connected=False)
+    phone.press("#grant > button")
+    see_kept(phone)
+    phone.press("nav a", "Account")
+    phone.see("#sign-out")
+    # Each of these two moves the page when it appears.
+    phone.see("#said", "No connection")
+    phone.see("[data-waiting]")
 
 
 def test_what_was_signed_counts_once_though_the_node_restarts_and_the_page_is_closed(
@@ -89,18 +118,7 @@ def test_what_was_signed_before_somebody_signed_out_is_done_when_they_come_back(
     own_network: RunningNetwork, page: str
 ) -> None:
     with browsing() as phone:
-        sign_in(phone, page, own_network, "pia")
-        phone.press("nav a", "Account")
-        phone.see("#sign-out")  # Without a connection, only pages open that were open before.
-        phone.press("nav a", "Sharing")
-        phone.press("#let-in")
-        phone.press(".choice", "South Hospital")
-        phone.connect(is_connected=False)
-        phone.press("#grant > button")
-        see_kept(phone)
-        phone.press("nav a", "Account")
-        phone.see("#sign-out")
-        phone.see("#said", "No connection")  # This line moves the button when it appears.
+        wait_on_the_account_page(phone, page, own_network)
         phone.press("#sign-out")
         phone.press("#sign-out-sure")
         phone.see("#said", "You are signed out")
@@ -110,6 +128,18 @@ def test_what_was_signed_before_somebody_signed_out_is_done_when_they_come_back(
         choose_key(phone, page, own_network, "pia")
 
         phone.see("#said", "What you did before the connection broke is now done")
+
+
+def test_without_a_connection_the_page_stays_where_somebody_has_scrolled(
+    own_network: RunningNetwork, page: str
+) -> None:
+    with browsing() as phone:
+        wait_on_the_account_page(phone, page, own_network)
+
+        scrolled = phone.run_until_done(READS_THE_END)
+
+        assert scrolled["end"] > 0
+        assert scrolled["moved"] == 0
 
 
 def test_what_somebody_types_stays_though_an_earlier_call_is_finished_meanwhile(
