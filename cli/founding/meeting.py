@@ -23,7 +23,7 @@ class _Message(msgspec.Struct, frozen=True, tag=True):
     pass
 
 
-class Hello(_Message, frozen=True):
+class Hello(_Message, frozen=True, tag="Hello"):
     """A hospital's card, and its promise of a random number. With ``votes``, its organisation key is at hand."""
 
     card: Card
@@ -31,44 +31,44 @@ class Hello(_Message, frozen=True):
     votes: bool = False
 
 
-class News(_Message, frozen=True):
+class News(_Message, frozen=True, tag="News"):
     """Who has come so far, and how many founders there will be."""
 
     present: tuple[_Text, ...]
     count: int
 
 
-class Terms(_Message, frozen=True):
+class Terms(_Message, frozen=True, tag="Terms"):
     """What the words will confirm, and the promises of all sides."""
 
     content: bytes
     promises: dict[str, _Digest]
 
 
-class Numbers(_Message, frozen=True):
+class Numbers(_Message, frozen=True, tag="Numbers"):
     """Random numbers that were promised, by name."""
 
     numbers: dict[str, _Digest]
 
 
-class Consent(_Message, frozen=True):
+class Consent(_Message, frozen=True, tag="Consent"):
     """The words were the same. A founder adds its signature of the genesis."""
 
     signature: bytes = b""
 
 
-class Founded(_Message, frozen=True):
+class Founded(_Message, frozen=True, tag="Founded"):
     """The complete genesis file, and the founders who can vote at once."""
 
     genesis: bytes
     voters: tuple[str, ...]
 
 
-class Stored(_Message, frozen=True):
+class Stored(_Message, frozen=True, tag="Stored"):
     """A founder has stored the genesis file."""
 
 
-class Stop(_Message, frozen=True):
+class Stop(_Message, frozen=True, tag="Stop"):
     """The meeting ends without a result: for all, or with ``is_refusal`` only for the caller who gets this."""
 
     reason: _Text

@@ -253,7 +253,7 @@ class Event(Part, frozen=True, kw_only=True, tag_field="type"):
     persistent_disposition: PersistentDisposition | None = None
 
 
-class ObjectEvent(Event, frozen=True, kw_only=True, tag=True):
+class ObjectEvent(Event, frozen=True, kw_only=True, tag="ObjectEvent"):
     """Something happened to things: they were made, seen, shipped, received, dispensed or destroyed."""
 
     action: Action
@@ -262,7 +262,7 @@ class ObjectEvent(Event, frozen=True, kw_only=True, tag=True):
     ilmd: dict[Uri, Any] | None = None
 
 
-class AggregationEvent(Event, frozen=True, kw_only=True, tag=True):
+class AggregationEvent(Event, frozen=True, kw_only=True, tag="AggregationEvent"):
     """Things were put into a container, seen in it, or taken out."""
 
     action: Action
@@ -271,7 +271,7 @@ class AggregationEvent(Event, frozen=True, kw_only=True, tag=True):
     child_quantity_list: tuple[Quantity, ...] = ()
 
 
-class AssociationEvent(Event, frozen=True, kw_only=True, tag=True):
+class AssociationEvent(Event, frozen=True, kw_only=True, tag="AssociationEvent"):
     """Things were built into another thing or a place, or taken out."""
 
     action: Action
@@ -280,7 +280,7 @@ class AssociationEvent(Event, frozen=True, kw_only=True, tag=True):
     child_quantity_list: tuple[Quantity, ...] = ()
 
 
-class TransactionEvent(Event, frozen=True, kw_only=True, tag=True):
+class TransactionEvent(Event, frozen=True, kw_only=True, tag="TransactionEvent"):
     """Things were added to an order, invoice or other business transaction, or removed from it."""
 
     action: Action
@@ -290,7 +290,7 @@ class TransactionEvent(Event, frozen=True, kw_only=True, tag=True):
     quantity_list: tuple[Quantity, ...] = ()
 
 
-class TransformationEvent(Event, frozen=True, kw_only=True, tag=True):
+class TransformationEvent(Event, frozen=True, kw_only=True, tag="TransformationEvent"):
     """Things were used up to make others."""
 
     input_epc_list: Uris = msgspec.field(default=(), name="inputEPCList")
