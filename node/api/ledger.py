@@ -40,6 +40,7 @@ from node.access_log.lines import Seal, verify_seal
 from node.access_log.seals import LogReport
 from node.access_log.store import LogError
 from node.api import rights
+from node.api.client_versions import record_client_version
 from node.api.delegates import is_hidden, is_hidden_thing, seen_parts_of, withheld
 from node.api.replies import (
     MSGPACK,
@@ -125,7 +126,7 @@ class Transactions:
     async def post(self, request: Request) -> answers.Submission:
         """Submit up to 500 signed envelopes, as a MessagePack array; answers with their ids and the refused ones."""
         envelopes = await _decoded(request, _decode_batch)
-        self._services.older_programs.note(request, self._services.wall_ms())
+        record_client_version(self._services.older_programs, request, self._services.wall_ms())
         if len(envelopes) >= BULK_MIN and (busy := self._services.refusal_of_bulk(envelopes)):
             raise all_refused(busy)
         for each in envelopes:

@@ -14,14 +14,11 @@ import socket
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from hashlib import sha256
 from operator import itemgetter
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import msgspec
 import trio
-from fastapi import Request
 from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
 from hypercorn.events import Closed, Event, RawData, Updated
@@ -30,9 +27,7 @@ from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from caretrace.keys.private_file import write_private
 from caretrace.keys.server_certificate import ServerCertificate
-from caretrace.protocol.versions import FORM, PROTOCOL_HEADER, named_version
 from node.api.replies import RETRY_AFTER_S, ProblemError, hint_of, words_of
 
 if TYPE_CHECKING:
@@ -385,86 +380,3 @@ def require_in_service(code: str, path: str) -> None:
     """
     if code and not path.startswith(_ANSWERED[code]):
         raise ProblemError(503, code, words_of(code), hint=hint_of(code), retry_after_s=BACK_IN_SERVICE_S)
-
-
-# --- Older programs ---------------------------------------------------------------------------------------------------
-# Counts the older programs that still write. No write is refused for a program's age: nothing in a request tells an old
-# ``caretrace`` from a script, and an emergency must always open.
-
-COUNTED_SINCE = 3
-COUNTED_DAYS = 30
-CALLERS_MAX = 10_000
-_HOUR_MS = 3_600_000
-_LOCAL = "local"
-
-
-class _Writer(msgspec.Struct, frozen=True):
-    version: int
-    last_ms: int
-
-
-class OlderPrograms:
-    """The callers that have lately written with a program that does not name the newest protocol version.
-
-    A person counts once, until they write with a current program. Callers on the node's own socket cannot be told
-    apart, so they count once for each version.
-    """
-
-    def __init__(self, file: Path | None = None) -> None:
-        """Begin with the callers in ``file``, where ``saving`` keeps them."""
-        self._file = file
-        self._writers: dict[str, _Writer] = {}
-        try:
-            if file is not None and file.exists():
-                self._writers = msgspec.json.decode(file.read_bytes(), type=dict[str, _Writer])
-        except (OSError, ValueError, msgspec.DecodeError) as error:
-            log.warning("the count of older programs begins again: %s: %s", file, error)
-        self._saved = dict(self._writers)
-
-    def note(self, request: Request, now_ms: int) -> None:
-        """Count a write."""
-        if not _is_other_software(request):
-            named = named_version(request.headers.get(PROTOCOL_HEADER, ""))
-            self._note(_caller(request) or f"{_LOCAL} {named}", named, now_ms)
-
-    def count(self, version: int, now_ms: int) -> int:
-        """Return how many callers of the last 30 days do not support a version."""
-        return sum(each.version < min(version, FORM) and _is_counted(each, now_ms) for each in self._writers.values())
-
-    def saving(self, now_ms: int) -> Callable[[], None] | None:
-        """Forget old callers, and return a blocking function that stores the others; None if nothing has changed."""
-        self._writers = {name: each for name, each in self._writers.items() if _is_counted(each, now_ms)}
-        file, writers = self._file, dict(self._writers)
-        if file is None or writers == self._saved:
-            return None
-
-        def save() -> None:
-            write_private(file, msgspec.json.encode(writers), replace=True)
-            self._saved = writers
-
-        return save
-
-    def _note(self, caller: str, version: int, now_ms: int) -> None:
-        if version >= FORM:
-            self._writers.pop(caller, None)
-        elif caller in self._writers or len(self._writers) < CALLERS_MAX:
-            self._writers[caller] = _Writer(version, now_ms - now_ms % _HOUR_MS)
-
-
-def _is_other_software(request: Request) -> bool:
-    """Tell whether a request without a version comes from software that is not ours, which is not counted.
-
-    No release of ``caretrace`` sends ``User-Agent``. Our pages run in browsers, which add ``Sec-Fetch-Site``.
-    """
-    headers = request.headers
-    return PROTOCOL_HEADER not in headers and "user-agent" in headers and "sec-fetch-site" not in headers
-
-
-def _is_counted(writer: _Writer, now_ms: int) -> bool:
-    return now_ms - writer.last_ms < COUNTED_DAYS * 24 * _HOUR_MS
-
-
-def _caller(request: Request) -> str:
-    """Return a short name for the person who signed a request; empty for callers on the node's own machine."""
-    caller = request.scope.get("caller")
-    return "" if caller is None else sha256(caller.did).hexdigest()[:16]

@@ -9,8 +9,9 @@ from starlette.requests import Request
 from caretrace.keys.did import encode_did
 from caretrace.protocol.people import RegisterPatient
 from caretrace.protocol.versions import NEWEST, OWN_VERSION, PROTOCOL_HEADER, RELEASED, named_version
+from node.api.client_versions import record_client_version
 from node.api.rights import Caller
-from node.api.server import OlderPrograms
+from node.member.older_programs import OlderPrograms
 from tests.support.live_node import LiveChain, MemberNode
 from tests.support.served import operating, services_of
 from tests.support.small_ledger import Actor, service
@@ -46,7 +47,7 @@ def test_a_person_counts_once_for_30_days_or_until_they_upgrade_also_after_a_res
     def write(person: Actor, value: str) -> None:
         headers = [(PROTOCOL_HEADER.lower().encode(), value.encode())]
         request = Request({"type": "http", "headers": headers, "caller": Caller(person.key, None)})
-        programs.note(request, 0)
+        record_client_version(programs, request, 0)
 
     programs = OlderPrograms(tmp_path / "older.json")
     for person in (PIA, PIA, NEW):
@@ -74,7 +75,7 @@ def test_a_person_counts_once_for_30_days_or_until_they_upgrade_also_after_a_res
 def test_only_our_own_older_programs_are_counted(headers: dict[str, str], is_counted: bool) -> None:
     request = Request({"type": "http", "headers": [(k.lower().encode(), v.encode()) for k, v in headers.items()]})
     programs = OlderPrograms()
-    programs.note(request, 0)
+    record_client_version(programs, request, 0)
 
     assert programs.count(3, 0) == programs.count(4, 0) == is_counted
 
