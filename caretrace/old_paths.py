@@ -9,6 +9,8 @@ from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from types import ModuleType
 
+from typing_extensions import override
+
 PACKAGES = {
     "node.keys": "caretrace.keys",
     "storage.merkle": "caretrace.merkle",
@@ -24,6 +26,7 @@ NAMES = {"storage.schema.things": {"Thing": "IdKind", "thing_of": "kind_of_id"}}
 class _OldPaths(MetaPathFinder, Loader):
     """Answers the import of an old path with a module that has the names of the new one."""
 
+    @override
     def find_spec(self, name: str, _path: Sequence[str] | None, _target: ModuleType | None = None) -> ModuleSpec | None:
         package, _, module = name.rpartition(".")
         if package not in PACKAGES:
@@ -31,6 +34,7 @@ class _OldPaths(MetaPathFinder, Loader):
         moved = MODULES.get(name, f"{PACKAGES[package]}.{module}")
         return ModuleSpec(name, self, loader_state=moved) if find_spec(moved) else None
 
+    @override
     def exec_module(self, module: ModuleType) -> None:
         assert module.__spec__ is not None
         moved = vars(import_module(module.__spec__.loader_state))

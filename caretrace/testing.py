@@ -14,6 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from typing_extensions import override
+
 from caretrace.answers.status import Status
 from caretrace.api import Client, FilePath
 from caretrace.client.errors import CareTraceError, UnreachableError, usage_error
@@ -80,6 +82,7 @@ class _CaughtUpSessions(Sessions):
     homes: list[Path]
 
     @contextmanager
+    @override
     def open(self) -> Iterator[Session]:
         with super().open() as session:
             newest = max(self._height(home) or 0 for home in self.homes)

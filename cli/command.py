@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Any, Self
 
 import click
+from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError, Exit, lower_errors
 from caretrace.client.feedback import Feedback
@@ -239,6 +240,7 @@ _DISK_FULL = {errno.ENOSPC, errno.EDQUOT}
 class _Words(click.Choice[str]):
     """Words to choose from, in any letter case; the help shows them as they are."""
 
+    @override
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return the word that is meant."""
         if "," in value and isinstance(param, click.Option) and param.multiple:
@@ -266,6 +268,7 @@ class Verb(click.Command):
         self.example = example
         self.schema = schema
 
+    @override
     def format_epilog(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the example under the options."""
         with formatter.section("Example"):
@@ -273,6 +276,7 @@ class Verb(click.Command):
                 formatter.write(f"{'':>{formatter.current_indent}}{line}\n")
         super().format_epilog(ctx, formatter)
 
+    @override
     def invoke(self, ctx: click.Context) -> Any:
         """Run the command, print its answer, and return its exit code."""
         as_json = ctx.meta["as_json"] = ctx.params.pop("as_json")
@@ -314,6 +318,7 @@ class Noun(click.Group):
         self.elsewhere = elsewhere or {}
         self.sections = sections or {}
 
+    @override
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """List the commands by section, each with the whole first sentence of its help."""
         found = {name: self.get_command(ctx, name) for name in self.list_commands(ctx)}
@@ -327,10 +332,12 @@ class Noun(click.Group):
                 with formatter.section(heading):
                     formatter.write_dl([(name.ljust(width), summaries[name]) for name in names])
 
+    @override
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of all commands, in the order of the help."""
         return sorted([*super().list_commands(ctx), *self.elsewhere])
 
+    @override
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return a command, and load it if necessary."""
         if cmd_name not in self.elsewhere:
@@ -340,6 +347,7 @@ class Noun(click.Group):
         assert isinstance(command, click.Command)
         return command
 
+    @override
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
@@ -413,10 +421,12 @@ def _failure(error: OSError) -> CareTraceError:
 class Terminal(Feedback):
     """Shows the client's notes and progress on standard error."""
 
+    @override
     def note(self, text: str) -> None:
         """Print a note."""
         click.echo(for_standard_error(f"note: {text}", "  "), err=True)
 
+    @override
     def progress(self, done: str, unit: str) -> Progress:
         """Begin a line that shows progress."""
         return Progress(done, unit)

@@ -9,6 +9,7 @@ from types import TracebackType
 from typing import Any
 
 import click
+from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError, Exit
 from cli.command import CommandError, Noun
@@ -79,10 +80,12 @@ COMMANDS = {name: place for section in SECTIONS.values() for name, place in sect
 class Program(Noun):
     """The group of all commands. It turns their errors into messages and exit codes."""
 
+    @override
     def list_commands(self, _ctx: click.Context) -> list[str]:
         """Return the names in the order of ``COMMANDS``."""
         return list(COMMANDS)
 
+    @override
     def main(self, args: Any = None, prog_name: str | None = None, *rest: Any, **extra: Any) -> Any:
         """Run a command and leave the process with its exit code."""
         arguments = list(sys.argv[1:] if args is None else args)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, get_args
 
 import click
+from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.locator import Locator
@@ -55,10 +56,12 @@ def any_case(text: str) -> str:
 class OnePerson(click.Option):
     """An option with the names ``--patient`` and ``--as``. It refuses two people, of whom click would take the last."""
 
-    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:  # noqa: ARG002 - as in click
+    @override
+    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
         """Collect the values of both names."""
         parser.add_option(obj=self, opts=self.opts, dest=self.name, action="append")
 
+    @override
     def consume_value(self, ctx: click.Context, opts: Mapping[str, Any]) -> Any:
         """Return the one value.
 
@@ -76,6 +79,7 @@ class OnePerson(click.Option):
 class Seconds(click.FloatRange):
     """A time to wait, in seconds. NaN is rejected, because it passes every comparison with a range."""
 
+    @override
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
         """Read a number of seconds.
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import click
+from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError, Exit, usage_error
 from caretrace.client.wallet import PassphraseSource
@@ -23,10 +24,12 @@ class Passphrases(PassphraseSource):
     option: str = "--passphrase-file"
 
     @property
+    @override
     def is_given(self) -> bool:
         """Whether a file or the environment has a passphrase, so that nobody is asked."""
         return bool(self.file or os.environb.get(b"CARETRACE_PASSPHRASE"))
 
+    @override
     def of(self, name: str) -> bytes:
         """Return the passphrase for something sealed.
 

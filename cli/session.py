@@ -3,6 +3,8 @@
 import os
 from pathlib import Path
 
+from typing_extensions import override
+
 from caretrace.client.locator import Locator, path_from, usual_home
 from caretrace.client.session import Session
 from node.config import Home, load_config
@@ -25,6 +27,7 @@ def home_of_node(session: Session) -> Home:
 class CommandLocator(Locator):
     """Checks all settings of a home, because a fault in them explains why its node does not answer."""
 
+    @override
     def socket_of(self, home: Path) -> Path:
         """Return the operator's socket of the node in a home.
 

@@ -8,6 +8,7 @@ from datetime import UTC, date, datetime
 from functools import partial
 
 import click
+from typing_extensions import override
 
 from caretrace.protocol.gs1 import Gs1Error, calendar_date, days_meant
 from cli.local_time import Zone, hospital_zone
@@ -91,6 +92,7 @@ class Moment(click.ParamType[int]):
         self._is_end = is_end
         self._direction = -1 if is_past else 1
 
+    @override
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
         """Read a time.
 
@@ -117,6 +119,7 @@ class SearchBound(click.ParamType[AtNode]):
         """Read the start of a period, or its last second with ``is_end``."""
         self._read = partial(_seconds, is_end=is_end, direction=-1)
 
+    @override
     def convert(self, value: str | AtNode, param: click.Parameter | None, ctx: click.Context | None) -> AtNode:
         """Check a time. The node is asked for its zone only afterwards.
 
@@ -139,6 +142,7 @@ class Expiry(Moment):
         """Read the end of a period."""
         super().__init__(is_end=True)
 
+    @override
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
         """Read an expiry.
 
@@ -155,6 +159,7 @@ class PrintedExpiry(click.ParamType[str]):
 
     name = "DATE"
 
+    @override
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Read a date with or without its century, or a month alone.
 
@@ -184,6 +189,7 @@ class Day(click.ParamType[int]):
         """Read the first day of a month or a year, or with ``is_end`` its last."""
         self._is_end = is_end
 
+    @override
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
         """Read a day, a month or a year.
 
@@ -201,6 +207,7 @@ class ClinicalDate(click.ParamType[tuple[str, str]]):
 
     name = "DAY"
 
+    @override
     def convert(
         self, value: str | tuple[str, str], param: click.Parameter | None, ctx: click.Context | None
     ) -> tuple[str, str]:

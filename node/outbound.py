@@ -8,6 +8,8 @@ from typing import Any
 from urllib.error import HTTPError
 from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
+from typing_extensions import override
+
 
 class TooLargeError(Exception):
     """An answer is above its limit."""
@@ -16,6 +18,7 @@ class TooLargeError(Exception):
 class _NoRedirects(HTTPRedirectHandler):
     """Attack: a redirect takes a token to another host, or leads to an address that only this machine can reach."""
 
+    @override
     def redirect_request(self, *_: Any) -> None:
         return None
 

@@ -21,6 +21,7 @@ from typing import Any
 import click
 import msgspec
 from click.core import ParameterSource
+from typing_extensions import override
 
 from caretrace.answers.members import Evidence, EvidencePage
 from caretrace.answers.status import Status
@@ -507,6 +508,7 @@ class Milliseconds(click.ParamType[int]):
 
     name = "TIME"
 
+    @override
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
         """Read a time.
 

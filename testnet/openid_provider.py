@@ -24,6 +24,7 @@ import msgspec
 from joserfc import jwt
 from joserfc.jwk import ECKey, Key
 from joserfc.jws import JWSRegistry
+from typing_extensions import override
 
 KEY_ID = "provider-1"
 SCOPES = "openid fhirUser user/*.rs user/Consent.c"
@@ -224,6 +225,7 @@ class _Handler(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(body)
 
+    @override
     def log_message(self, *_: object) -> None:
         """Log nothing."""
 

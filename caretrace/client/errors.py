@@ -5,6 +5,8 @@ from contextlib import contextmanager
 from enum import IntEnum
 from typing import Any, Self, cast
 
+from typing_extensions import override
+
 
 class Exit(IntEnum):
     """The exit codes, which scripts can rely on."""
@@ -123,9 +125,11 @@ class CareTraceError(Exception):
         self.message, self.hint = message or self.message, hint or self.hint
         self.args = (self.message,)
 
+    @override
     def __str__(self) -> str:
         return self.message
 
+    @override
     def __reduce__(self) -> tuple[Any, ...]:
         # So that it can leave a worker process.
         return type(self).__new__, (type(self),), vars(self)

@@ -4,6 +4,8 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TypeVar
 
+from typing_extensions import override
+
 from caretrace.client.errors import CareTraceError, Exit
 from caretrace.client.session import Session
 from caretrace.client.times import moment_of
@@ -27,6 +29,7 @@ class Receipt:
     data: bytes = field(repr=False)
     latency_ms: int = field(default=0, compare=False)
 
+    @override
     def __repr__(self) -> str:
         return f"<Receipt {self.transaction[:16]} {self.method} {self.status} at height {self.height}>"
 

@@ -5,6 +5,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
+from typing_extensions import override
+
 from caretrace.client.errors import CareTraceError, Exit, coded_errors
 from caretrace.client.feedback import Feedback
 from caretrace.client.locator import Locator
@@ -26,10 +28,12 @@ class KeyRing(PassphraseSource):
         self._opened: dict[tuple[bytes, ...], dict[str, bytes]] = {}
 
     @property
+    @override
     def is_given(self) -> bool:
         """Whether there is a passphrase, or a function for it."""
         return bool(self._passphrase)
 
+    @override
     def of(self, name: str) -> bytes:
         """Return the passphrase of a key.
 
@@ -44,6 +48,7 @@ class KeyRing(PassphraseSource):
             )
         return given.encode() if isinstance(given, str) else given
 
+    @override
     def open(self, key_file: KeyFile, name: str) -> dict[str, bytes]:
         """Return the secrets of a key file.
 

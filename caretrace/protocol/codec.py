@@ -12,6 +12,7 @@ from typing import Annotated, Any, Generic, Literal, TypeVar
 
 import msgpack
 import msgspec
+from typing_extensions import override
 
 UINT_MAX = 2**63 - 1
 PLACE_LENGTH_MAX = 64
@@ -58,6 +59,7 @@ class Form(Generic[T]):
         self._value_type = value_type
         self._decode = msgspec.msgpack.Decoder(value_type).decode
 
+    @override
     def __reduce__(self) -> tuple[Any, ...]:
         # A decoder cannot be pickled or copied, and each receipt has the form of its call.
         return Form, (self._value_type, self.size_bytes_max)

@@ -9,6 +9,8 @@ from dataclasses import dataclass, field
 from string import Formatter
 from typing import Any, Literal
 
+from typing_extensions import override
+
 from caretrace.protocol.block import Outcome, Refused, RefusedFor
 from caretrace.protocol.codes import (
     ACTIONS,
@@ -56,6 +58,7 @@ class Refusal:
 
 
 class _Facts(Formatter):
+    @override
     def format_field(self, value: Any, format_spec: str) -> str:
         if format_spec == "duo":
             return f"{value}, {TERMS[value][1]}"

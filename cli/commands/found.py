@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError, usage_error
 from caretrace.client.wallet import organisation_key
@@ -52,6 +53,7 @@ _USUAL_DRAFT = Path("genesis.draft.json")
 class _FoundCommand(Noun):
     """``found --wait N`` means ``found online``, and ``found CARD...`` means ``found draft``."""
 
+    @override
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         if args and args[0] not in self.commands and args[0] not in ctx.help_option_names:
             args = ["online" if any(each.partition("=")[0] == "--wait" for each in args) else "draft", *args]

@@ -14,6 +14,7 @@ from typing import Any
 
 import click
 import msgspec
+from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import VIEWER_HEADER, Connection, Json, Node
@@ -162,6 +163,7 @@ class Relay(ThreadingHTTPServer):
         self._code = None
         return True
 
+    @override
     def handle_error(self, request: Any, client_address: Any) -> None:
         """Ignore browsers that close a connection; report everything else."""
         if not isinstance(sys.exc_info()[1], (ConnectionError, TimeoutError)):
@@ -182,6 +184,7 @@ class RelayRequest(BaseHTTPRequestHandler):
 
     do_HEAD = do_POST = do_GET  # noqa: N815 (http.server finds its handlers by name)
 
+    @override
     def log_message(self, *_: Any) -> None:
         """Log nothing: the node logs its requests itself."""
 

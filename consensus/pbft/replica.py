@@ -8,6 +8,8 @@ from collections.abc import Callable, Iterable
 from dataclasses import replace
 from itertools import pairwise
 
+from typing_extensions import override
+
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, ValidatorSet, VoteType, transactions_root
 from caretrace.protocol.codec import DecodeError, encode
 from consensus.engine import (
@@ -106,11 +108,13 @@ class Pbft(Replica[State]):
             Membership(name, chain_id, validators, signer, rotation_blocks, handover_height, is_seated=is_seated)
         )
 
+    @override
     def _restore(self, head: CommittedBlock, now_ms: int, on_disk: OnDisk) -> State:
         state = State(self._members, head, now_ms)
         restore(state, on_disk)
         return state
 
+    @override
     def _on_event(self, event: Event) -> None:
         match event:
             case Received(peer, data):
@@ -135,6 +139,7 @@ class Pbft(Replica[State]):
                 if position is not None and position != self._members.position:
                     on_peer_connected(self.state, position)
 
+    @override
     def _apply_rules(self) -> None:
         advance(self.state)
         update_timers(self.state)

@@ -4,6 +4,8 @@
 of ``consensus.raft.state``, and add effects to it.
 """
 
+from typing_extensions import override
+
 from caretrace.protocol.block import ZERO_DIGEST, Certificate, ValidatorSet, VoteType
 from caretrace.protocol.codec import DecodeError, encode
 from consensus.engine import (
@@ -98,11 +100,13 @@ class Raft(Replica[State]):
         """
         super().__init__(Membership(name, chain_id, validators, signer, 0, handover_height, is_seated=is_seated))
 
+    @override
     def _restore(self, head: CommittedBlock, now_ms: int, on_disk: OnDisk) -> State:
         state = State(self._members, head, now_ms)
         restore(state, on_disk)
         return state
 
+    @override
     def _on_event(self, event: Event) -> None:
         state = self.state
         match event:
@@ -132,6 +136,7 @@ class Raft(Replica[State]):
             case _:
                 pass  # Neglected: under Raft nobody lies, so the leader leaves nothing out.
 
+    @override
     def _apply_rules(self) -> None:
         advance(self.state)
         update_timers(self.state)

@@ -3,6 +3,7 @@
 import logging
 
 import trio
+from typing_extensions import override
 
 from node.access_log.store import LineStore, LogError
 from node.member.context import MemberContext
@@ -27,11 +28,13 @@ class LogExpiry(SingleJob):
         self._lines = lines
         self._years = years
 
+    @override
     async def run(self) -> None:
         """Let the first hour pass idle, so that an operator can correct a wrong setting."""
         await trio.sleep(EVERY_S)
         await super().run()
 
+    @override
     async def do(self) -> bool:
         """Delete old months. Return False if the log cannot be used."""
         # If only this machine's clock jumps ahead, nothing is deleted.

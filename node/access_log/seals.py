@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
 import msgspec
+from typing_extensions import override
 
 from caretrace.answers.access_log import SourceDays
 from caretrace.keys.did import DidError, encode_did, is_did, parse_did
@@ -238,6 +239,7 @@ class OwnLog(DeliveryStore):
         """The 16 hashes below the root of each hour's tree that was built, by that root. A year has 5 MB of them."""
         return {}
 
+    @override
     def _drop_caches(self) -> None:
         super()._drop_caches()
         self._tops.clear()
@@ -593,6 +595,7 @@ class Sealer(SingleJob):
         self._problem = ""
         self._sent_until_ms = 0
 
+    @override
     async def do(self) -> bool:
         """Seal the log if that is due. Return False if the log cannot be used."""
         try:

@@ -25,6 +25,7 @@ from typing import Any, NamedTuple
 import msgspec
 from cryptography.exceptions import InvalidTag
 from nacl.exceptions import CryptoError
+from typing_extensions import override
 
 from caretrace.keys.encryption import SealError
 from node.access_log.cipher import LogCipher
@@ -829,6 +830,7 @@ class OfficerStore(LineStore):
         with self._using():
             return self._note("expired", None) is not None
 
+    @override
     def expire(self, now_ms: int, years: int) -> list[str]:
         """Delete the months that ended more than some years ago, and the officer's rows of that time."""
         old = super().expire(now_ms, years)

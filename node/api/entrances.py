@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 from hashlib import sha256
 
 from starlette.requests import Request
+from typing_extensions import override
 
 from caretrace.keys.did import encode_did
 from node.access_log.officer import Officer
@@ -31,6 +32,7 @@ class NodeEntrance(Entrance):
         self._looks = OfficeLooks(services)
         self._places = Places()
 
+    @override
     async def note(self, route: Route, request: Request, answer: bytes) -> None:
         """Store which patients an office's holder is about to see."""
         parameters = {**request.query_params, **request.path_params}
@@ -70,6 +72,7 @@ class OperatorEntrance(NodeEntrance):
         super().__init__("operator", table, services)
 
     @asynccontextmanager
+    @override
     async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
         """Limit a request to what concerns the member, and note it as an office's look, if it asks for that."""
         self._require_in_service(request)
@@ -93,6 +96,7 @@ class PeoplesEntrance(NodeEntrance):
         self._signatures = Signatures(urls, lambda: services.ledger.state, services.wall_ms)
 
     @asynccontextmanager
+    @override
     async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
         """Check the signature and the route's rule. The body of a stranger is not read."""
         self._require_in_service(request)

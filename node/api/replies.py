@@ -20,6 +20,7 @@ from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
+from typing_extensions import override
 
 from caretrace.answers.problem import Problem
 from caretrace.keys.did import DidError, parse_did
@@ -385,6 +386,7 @@ class StreamedResponse(Response):
         # Only if the length is known in advance.
         self.raw_headers = [pair for pair in self.raw_headers if pair != (b"content-length", b"0")]
 
+    @override
     async def __call__(self, _: Scope, receive: Receive, send: Send) -> None:
         """Answer an ASGI request."""
 

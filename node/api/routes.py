@@ -21,6 +21,7 @@ from fastapi.routing import APIRoute
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Match, compile_path
 from starlette.types import Receive, Scope, Send
+from typing_extensions import override
 
 from node.api.replies import JSON_TYPE, MSGPACK, OCTETS, reply
 from node.api.tags import tags_of
@@ -236,9 +237,11 @@ class _LazyRoute(BaseRoute):
             openapi_extra=dict(self._declaration.openapi),
         )
 
+    @override
     def matches(self, scope: Scope) -> tuple[Match, Scope]:
         return self.built.matches(scope) if self._pattern.match(scope["path"]) else (Match.NONE, {})
 
+    @override
     async def handle(self, scope: Scope, receive: Receive, send: Send) -> None:
         await self.built.handle(scope, receive, send)
 
@@ -260,6 +263,7 @@ class DescribedApp(FastAPI):
     login: Literal["", "signature", "token"] = ""
     """The security scheme of its callers; none for the operator."""
 
+    @override
     def openapi(self) -> dict[str, Any]:
         """Return the document. It is written at the first request for it."""
         from node.api.openapi import describe

@@ -26,6 +26,7 @@ from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ConnectionState
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
+from typing_extensions import override
 
 from caretrace.keys.server_certificate import ServerCertificate
 from node.api.replies import RETRY_AFTER_S, ProblemError, hint_of, words_of
@@ -114,6 +115,7 @@ class _Connection(TCPServer):
         super().__init__(*arguments)
         self.idle_since: float | None = trio.current_time()
 
+    @override
     async def run(self) -> None:
         try:
             await super().run()
@@ -125,6 +127,7 @@ class _Connection(TCPServer):
 
     _has_left = False
 
+    @override
     async def _read_data(self) -> None:
         await super()._read_data()
         # The client has left. hypercorn would keep its place until the idle timeout, so a program that opens a
@@ -132,11 +135,13 @@ class _Connection(TCPServer):
         self._has_left = True
         await self.idle_task.stop()
 
+    @override
     async def _initiate_server_close(self) -> None:
         # A request can arrive in the moment in which the connection has been idle for too long.
         if self.idle_since is not None:
             await super()._initiate_server_close()
 
+    @override
     async def protocol_send(self, event: Event) -> None:
         if isinstance(event, Updated):
             self.idle_since = trio.current_time() if event.idle else None

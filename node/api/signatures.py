@@ -23,6 +23,7 @@ from http_message_signatures import (
 from starlette.datastructures import Headers
 from starlette.responses import Response
 from starlette.types import Scope
+from typing_extensions import override
 
 from caretrace.keys.did import parse_did
 from caretrace.protocol.declaring import StateReader
@@ -72,6 +73,7 @@ class Places:
 
 
 class _Keys(HTTPSignatureKeyResolver):
+    @override
     def resolve_public_key(self, key_id: str) -> Ed25519PublicKey:
         return Ed25519PublicKey.from_public_bytes(parse_did(key_id))
 
@@ -103,6 +105,7 @@ class SignatureProblemError(ProblemError):
         """Say what is wrong."""
         super().__init__(401, code, detail, hint=hint)
 
+    @override
     def response(self, path: str = "") -> Response:
         """Return the response, with the header ``WWW-Authenticate``."""
         response = super().response(path)

@@ -13,6 +13,7 @@ import trio
 from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import Message, Receive, Scope, Send
+from typing_extensions import override
 
 from node.api import routes
 from node.api.gate import Entrance, Gate
@@ -167,6 +168,7 @@ class Gateway(Entrance):
         if scope["type"] == "http":
             await self._gate(scope, receive, without_body if scope["method"] == "HEAD" else send)
 
+    @override
     async def find(self, request: Request) -> Route:
         """Return the declaration of a request. The node's settings say where the server is.
 
@@ -195,6 +197,7 @@ class Gateway(Entrance):
         raise ProblemError(404, "http.no_such_path", f"the FHIR server is at {about.fhir_url}")
 
     @asynccontextmanager
+    @override
     async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
         """Have the node check the token, and whether its person was revoked. Then check the role and the scopes."""
         scope = request.scope

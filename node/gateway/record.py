@@ -16,6 +16,7 @@ from urllib.parse import parse_qsl
 import msgspec
 import trio
 from starlette.responses import Response
+from typing_extensions import override
 
 from caretrace.protocol.record import REGISTERED_MAX
 from node.api.replies import (
@@ -247,6 +248,7 @@ class RefusedResourceError(ProblemError):
         self.draft = draft
         self._choices = [f"{draft.kind}/{each}" for each in candidates]
 
+    @override
     def response(self, path: str = "") -> Response:
         """Return an OperationOutcome with the question first, and an issue for each record."""
         response = super().response(path)

@@ -17,6 +17,7 @@ from urllib.parse import parse_qsl, unquote, urlencode
 import msgspec
 import trio
 from starlette.responses import Response
+from typing_extensions import override
 
 from caretrace.keys.did import is_did
 from caretrace.protocol.ids import DIGIT, IdKind
@@ -61,6 +62,7 @@ class InvalidResourceError(ProblemError):
         super().__init__(400, faults[0].code, str(faults[0]), field=faults[0].field)
         self._faults = faults[:FAULTS_MAX]
 
+    @override
     def response(self, path: str = "") -> Response:
         """Return an OperationOutcome with an issue for each fault, for FHIR's paths."""
         if not path.startswith(FHIR_PATH):

@@ -18,6 +18,7 @@ from starlette.background import BackgroundTask
 from starlette.requests import Request
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
 from starlette.types import ASGIApp, Receive, Scope, Send
+from typing_extensions import override
 
 from caretrace.protocol.versions import PROTOCOL_HEADER
 from node.api.gate import Entrance, Gate
@@ -94,12 +95,14 @@ class StaffPages(Entrance):
         scope["openid_client"] = client
         await self._gate(scope, receive, send)
 
+    @override
     async def find(self, request: Request) -> Route | None:
         """Return the declaration of a request; None if it is not one of the pages."""
         found = await super().find(request)
         return found or (_FORWARDED if PERSON_HEADER in request.headers else None)
 
     @asynccontextmanager
+    @override
     async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
         """Require the session of the person for whom the page works."""
         if not (route and route.anybody):

@@ -5,6 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
 from starlette.responses import Response
+from typing_extensions import override
 
 from caretrace.protocol.record import REGISTERED_MAX
 from node.api.replies import ProblemError
@@ -280,6 +281,7 @@ class NotSupportedError(ProblemError):
         super().__init__(405, "fhir.not_supported", f"{what} is not supported; see metadata", hint=hint)
         self._allowed = ", ".join(allowed)
 
+    @override
     def response(self, path: str = "") -> Response:
         """Return the response, with the header that HTTP requires."""
         response = super().response(path)

@@ -4,6 +4,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import trio
+from typing_extensions import override
 
 from caretrace.protocol.access import READS_MAX, ReceiveReads
 from caretrace.protocol.transaction import Transaction
@@ -32,6 +33,7 @@ class OwedConfirmations(OwedCalls):
         self._received[access] = seed
         self.want(self._folder)
 
+    @override
     async def run(self) -> None:
         """Work until cancelled, and then store what was gathered."""
         try:
@@ -39,6 +41,7 @@ class OwedConfirmations(OwedCalls):
         finally:
             await self._store_gathered()
 
+    @override
     async def work(self, keys: Sequence[Path]) -> list[Path]:
         """Submit the gathered confirmations, and look after the stored ones."""
         if self._received:

@@ -8,6 +8,7 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager, nullcontext
 
 from fastapi import Request
+from typing_extensions import override
 
 from node.access_log.intake import clean
 from node.access_log.officer import Officer
@@ -55,6 +56,7 @@ class TokenEntrance(NodeEntrance):
         self._logins: dict[object, None] = {}
 
     @asynccontextmanager
+    @override
     async def admit(self, route: Route | None, request: Request) -> AsyncIterator[None]:
         """Identify the caller, and check what the route demands of them."""
         header = request.headers.get("authorization")

@@ -14,6 +14,7 @@ from fastapi import FastAPI, Request
 from starlette.exceptions import HTTPException
 from starlette.responses import Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
+from typing_extensions import override
 
 from caretrace.keys.did import encode_did
 from node.api.app import create_routes, error_handlers
@@ -129,6 +130,7 @@ _TOKEN_STATUSES = {"invalid_client": 401, "temporarily_unavailable": 429}
 class BearerProblemError(ProblemError):
     """The access token is missing, invalid or insufficient. The response says so as RFC 6750 requires."""
 
+    @override
     def response(self, path: str = "") -> Response:
         """Return the response, with the header ``WWW-Authenticate``."""
         response = super().response(path)

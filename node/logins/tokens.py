@@ -16,6 +16,7 @@ from joserfc.errors import JoseError, UnsupportedAlgorithmError
 from joserfc.jwk import Key, KeySet, OctKey, import_key
 from joserfc.jws import CompactSignature, JWSRegistry, extract_compact, validate_compact
 from msgspec.structs import replace
+from typing_extensions import override
 
 from caretrace.protocol.codes import PURPOSES
 from node.config import without_default_port
@@ -163,6 +164,7 @@ class Claims(RegisteredClaims, frozen=True, kw_only=True):
 class _Registry(JWSRegistry):
     """Permits only ``ALGORITHMS``: never ``none``, and none with a shared secret."""
 
+    @override
     def get_alg(self, name: str) -> Any:
         if name not in ALGORITHMS:
             raise UnsupportedAlgorithmError(name)

@@ -18,6 +18,7 @@ import trio
 from msgspec.structs import replace
 from nacl.exceptions import CryptoError
 from nacl.secret import Aead
+from typing_extensions import override
 
 from caretrace.keys.did import encode_did
 from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
@@ -627,6 +628,7 @@ class _MailJob(SingleJob):
         super().__init__(context)
         self._job = job
 
+    @override
     async def do(self) -> bool:
         return await self._job()
 

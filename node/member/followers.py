@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Hashable, Iterable, Iterator, S
 from typing import ClassVar, Generic, NamedTuple, TypeVar
 
 import trio
+from typing_extensions import override
 
 from caretrace.protocol.block import OUTCOME, Event, Header
 from caretrace.protocol.transaction import Transaction
@@ -189,14 +190,17 @@ class SingleJob(Follower[None]):
     async def do(self) -> bool:
         """Do what is due. Return whether it is finished."""
 
-    def keys_in(self, block: CommittedBlock) -> list[None]:  # noqa: ARG002
+    @override
+    def keys_in(self, block: CommittedBlock) -> list[None]:
         """Look after each block, if blocks cause this work."""
         return [None] if self.follows_blocks else []
 
+    @override
     async def keys_due(self) -> list[None]:
         """Always look."""
         return [None]
 
+    @override
     async def work(self, keys: Sequence[None]) -> Sequence[None]:
         """Call ``do``."""
         return () if await self.do() else keys

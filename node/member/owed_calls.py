@@ -13,6 +13,7 @@ from pathlib import Path
 
 import trio
 from nacl.utils import random
+from typing_extensions import override
 
 from caretrace.keys.private_file import sync_folder, write_private
 from caretrace.protocol.codec import DecodeError, Value, encode
@@ -94,10 +95,12 @@ class OwedCalls(Follower[Path]):
             await self._forget(path, signed)
         return answer
 
+    @override
     async def keys_due(self) -> list[Path]:
         """Return the stored calls."""
         return await in_thread(lambda: sorted(self._folder.glob("[0-9a-f]*")), reads_only=True)
 
+    @override
     async def work(self, keys: Sequence[Path]) -> list[Path]:
         """Remove the calls that are committed, and submit the others again."""
         unfinished = []

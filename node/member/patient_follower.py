@@ -5,6 +5,8 @@ from abc import abstractmethod
 from collections.abc import Iterable, Sequence
 from typing import ClassVar, NamedTuple, TypeVar
 
+from typing_extensions import override
+
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, encode
 from caretrace.protocol.transaction import decode_transaction
 from node.member.context import MemberContext
@@ -56,6 +58,7 @@ class PatientFollower(Follower[bytes]):
     async def work_for(self, patients: Sequence[bytes]) -> Iterable[bytes]:
         """Do the work of some patients, and return the unfinished ones."""
 
+    @override
     async def keys_due(self) -> set[bytes]:
         """Return the stored patients, and those of the blocks that this node has missed. Store the new position."""
         ledger, name = self._context.ledger, b"position of " + self.stored_as
@@ -76,6 +79,7 @@ class PatientFollower(Follower[bytes]):
         self._position = position
         return self._stored
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> set[bytes]:
         """Call ``work_for``, and store the unfinished patients."""
         unfinished = {*await self.work_for(keys)}

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 import msgspec
 import trio
+from typing_extensions import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from node.contracts.entries import PEOPLE, present_name
@@ -68,6 +69,7 @@ class Announcements(Follower[bytes]):
         self._told = dict[tuple[str, bytes, bytes], int]()
         store.on_change = self.want
 
+    @override
     def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients with messages who have a new delegate, or of whom a reader has another hospital."""
         if self._patients:
@@ -76,6 +78,7 @@ class Announcements(Follower[bytes]):
                 yield from people & self._patients
                 yield from (patient for _, reader, patient in self._told if reader in people)
 
+    @override
     async def keys_due(self) -> set[bytes]:
         """Return all patients with messages."""
         self._patients |= {*await self._store.open_counts()}
@@ -88,6 +91,7 @@ class Announcements(Follower[bytes]):
             del self._told[each]
         self.want(*self.pending, *(patient for _, _, patient in told))
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Announce the messages of these patients. Return those of whom a hospital has not answered."""
         self._patients.update(keys)

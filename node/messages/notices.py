@@ -3,6 +3,7 @@
 from collections.abc import Callable, Sequence
 
 import msgspec
+from typing_extensions import override
 
 from caretrace.answers.product import RecallNotice
 from caretrace.keys.did import parse_did
@@ -39,10 +40,12 @@ class VerdictNotices(Follower[bytes]):
         super().__init__(context)
         self._store = store
 
+    @override
     def keys_in(self, block: CommittedBlock) -> list[bytes]:
         """Return the emergencies that the block reviews."""
         return [event.case for _, event in block.events("access.review") if isinstance(event, EmergencyReviewed)]
 
+    @override
     async def keys_due(self) -> list[bytes]:
         """Return the emergencies whose verdict is still news."""
         return await in_thread(self._with_news, reads_only=True)
@@ -64,6 +67,7 @@ class VerdictNotices(Follower[bytes]):
             return None
         return entry.patient, notice("unjustified", Details(time=show_time_ms(entry.time_ms)), context.wall_ms(), case)
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Write the missing notices."""
         for patient, message in filter(None, map(self._news, keys)):
@@ -85,6 +89,7 @@ class RecallNotices(SingleJob):
         self._store = store
         self._list_recalls = list_recalls
 
+    @override
     def keys_in(self, block: CommittedBlock) -> list[None]:
         """Look after a recall, and after a pack that was given out during an outage."""
         return [
@@ -94,6 +99,7 @@ class RecallNotices(SingleJob):
             or (isinstance(event, UnitDispensed) and call.method.name == "product.dispense/2")
         ]
 
+    @override
     async def do(self) -> bool:
         """Write the missing notices."""
         for recall in await in_thread(self._list_recalls, reads_only=True):

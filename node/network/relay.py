@@ -12,6 +12,7 @@ from hashlib import sha256
 
 import trio
 from libp2p.peer.id import ID
+from typing_extensions import override
 
 from node.network.link import Link
 from node.network.peers import NetworkLimits
@@ -38,21 +39,25 @@ class _Circuit(trio.abc.Stream):
         self._stream = stream
         stream.may_grow = True
 
+    @override
     async def receive_some(self, max_bytes: int | None = None) -> bytes:
         await trio.lowlevel.checkpoint()
         with suppress(*STREAM_ENDS):
             return await self._stream.read(max_bytes)
         return b""
 
+    @override
     async def send_all(self, data: bytes | bytearray | memoryview) -> None:
         try:
             await self._stream.write(bytes(data))
         except STREAM_ENDS as error:
             raise trio.BrokenResourceError from error
 
+    @override
     async def wait_send_all_might_not_block(self) -> None:
         await trio.lowlevel.checkpoint()
 
+    @override
     async def aclose(self) -> None:
         self._stream.break_off()
 

@@ -17,6 +17,7 @@ from libp2p.abc import IRawConnection
 from libp2p.connection_types import ConnectionType
 from libp2p.io.exceptions import ConnectionClosedError
 from multiaddr import Multiaddr
+from typing_extensions import override
 
 _READ_BYTES = 64 * 1024
 # Only Noise messages and lines of the handshake are read by length: 2 bytes + 65,535 at most.
@@ -94,6 +95,7 @@ class TcpStream(IRawConnection):
         self._buffer = b""
         self._position = 0
 
+    @override
     async def read(self, n: int | None = None) -> bytes:
         """Return n bytes, or all remaining ones if the connection has ended.
 
@@ -125,6 +127,7 @@ class TcpStream(IRawConnection):
         self._position = 0
         self.received_bytes += len(self._buffer)
 
+    @override
     async def write(self, data: bytes) -> None:
         """Send all bytes; only one task may write at a time.
 
@@ -136,10 +139,12 @@ class TcpStream(IRawConnection):
         except (trio.BrokenResourceError, trio.ClosedResourceError) as error:
             raise ConnectionClosedError("the connection broke") from error
 
+    @override
     async def close(self) -> None:
         """Close the socket; safe to call twice."""
         await trio.aclose_forcefully(self._stream)
 
+    @override
     def get_remote_address(self) -> tuple[str, int] | None:
         """Host and port of the other end, or None if the connection is gone or relayed."""
         if not isinstance(self._stream, trio.SocketStream):
@@ -150,10 +155,12 @@ class TcpStream(IRawConnection):
             return None
         return host, port
 
+    @override
     def get_transport_addresses(self) -> list[Multiaddr]:
         """None: the library would only write them into its address book, which is not used here."""
         return []
 
+    @override
     def get_connection_type(self) -> ConnectionType:
         """Always direct: the library's own relays are not used."""
         return ConnectionType.DIRECT

@@ -31,6 +31,7 @@ from libp2p.stream_muxer.exceptions import (
 )
 from multiaddr import Multiaddr
 from noise.exceptions import NoiseInvalidMessage  # type: ignore[import-untyped]  # It ships no types.
+from typing_extensions import override
 
 from node.network.tcp import TcpStream
 
@@ -80,6 +81,7 @@ class MuxerStream(IMuxedStream):
         self._something_changed = trio.Event()
         self._writing = trio.Lock()
 
+    @override
     async def read(self, n: int | None = None) -> bytes:
         """Return at least one byte and at most n; without n, everything that has arrived.
 
@@ -113,6 +115,7 @@ class MuxerStream(IMuxedStream):
         self._may_receive_bytes += more_bytes
         self.muxed_conn.answer(WINDOW_UPDATE, 0, self.stream_id, more_bytes)
 
+    @override
     async def write(self, data: bytes) -> None:
         """Send all bytes, without mixing them with what another task writes to the same stream.
 
@@ -161,6 +164,7 @@ class MuxerStream(IMuxedStream):
         for start in range(0, len(data), DATA_BYTES_MAX):
             self.muxed_conn.send_data(self.stream_id, data[start : start + DATA_BYTES_MAX])
 
+    @override
     async def close(self) -> None:
         """End our direction; the peer can still send."""
         if not self._ended and not self._is_reset:
@@ -168,6 +172,7 @@ class MuxerStream(IMuxedStream):
             self.muxed_conn.answer(WINDOW_UPDATE, FIN, self.stream_id, 0)
             self._forget_if_over()
 
+    @override
     async def reset(self) -> None:
         """Reset the stream in both directions."""
         self.break_off()
@@ -216,17 +221,21 @@ class MuxerStream(IMuxedStream):
         self._something_changed.set()
         self._something_changed = trio.Event()
 
+    @override
     def set_deadline(self, ttl: int) -> None:
         """Not supported: use cancel scopes for time limits."""
         raise ValueError(f"streams have no deadlines, use a cancel scope: {ttl}")
 
+    @override
     def get_remote_address(self) -> tuple[str, int] | None:
         """Host and port of the other end."""
         return self.muxed_conn.get_remote_address()
 
+    @override
     async def __aenter__(self) -> Self:
         return self
 
+    @override
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -284,6 +293,7 @@ class Muxer(IMuxedConn):
         self._socket_closed = trio.Event()
 
     @property
+    @override
     def is_initiator(self) -> bool:
         """Whether we dialled."""
         return self._conn.is_initiator
@@ -294,15 +304,18 @@ class Muxer(IMuxedConn):
         return self._tcp.received_bytes if self._tcp is not None else 0
 
     @property
+    @override
     def is_established(self) -> bool:
         """Whether streams can be opened."""
         return self.event_started.is_set() and not self.closed.is_set()
 
     @property
+    @override
     def is_closed(self) -> bool:
         """Whether the connection is over."""
         return self.closed.is_set()
 
+    @override
     async def start(self) -> None:
         """Carry bytes in both directions until the connection ends; it never raises the reason."""
         try:
@@ -331,6 +344,7 @@ class Muxer(IMuxedConn):
         except IOException:
             self.abort("connection lost", None)
 
+    @override
     async def close(self) -> None:
         """End the connection."""
         self.abort("closed")
@@ -353,6 +367,7 @@ class Muxer(IMuxedConn):
         self._outgoing_changed.set()
         self._writing.deadline = trio.current_time() + (0 if go_away is None else _GO_AWAY_S_MAX)
 
+    @override
     async def open_stream(self) -> MuxerStream:
         """Open a stream to the peer.
 
@@ -367,6 +382,7 @@ class Muxer(IMuxedConn):
         self.answer(WINDOW_UPDATE, SYN, stream.stream_id, 0)
         return stream
 
+    @override
     async def accept_stream(self) -> MuxerStream:
         """Return the next stream that the peer opened.
 
@@ -491,10 +507,12 @@ class Muxer(IMuxedConn):
         elif flags & ACK and number == self._ping_number:
             self.latency_s = trio.current_time() - self._ping_sent_at
 
+    @override
     def get_transport_addresses(self) -> list[Multiaddr]:
         """None, see ``TcpStream``."""
         return self._conn.get_transport_addresses()
 
+    @override
     def get_connection_type(self) -> ConnectionType:
         """Always direct, see ``TcpStream``."""
         return self._conn.get_connection_type()

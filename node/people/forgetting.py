@@ -21,6 +21,7 @@ import trio
 from msgspec.structs import replace
 from nacl.exceptions import CryptoError
 from nacl.secret import Aead
+from typing_extensions import override
 
 from caretrace.keys.did import encode_did, parse_did
 from node.fhir.people import Demographics, distance
@@ -352,10 +353,12 @@ class Forgetting(Follower[str]):
         """Have the tombstones compared with the store."""
         self.want(_REPLAY)
 
+    @override
     async def keys_due(self) -> Iterable[str]:
         """Return the one key: the custody store says which tombstones are done."""
         return (_REPLAY,)
 
+    @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Carry out all tombstones that are not done."""
         has_asked_all, failures = self.exchange.has_asked_all, dict[Subject, VaultError]()

@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 import trio
+from typing_extensions import override
 
 from caretrace.hosts import is_loopback
 from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode
@@ -584,10 +585,12 @@ class KeyBoxes(Follower[str]):
             return None
         return _Inventory(self.address, tuple(digests))
 
+    @override
     async def keys_due(self) -> list[str]:
         """Return all other members. This node or one of them may have restored a backup."""
         return [member for member in MEMBER_NAMES.get(self._context.state) if member != self._member]
 
+    @override
     async def work(self, keys: Sequence[str]) -> list[str]:
         """Compare the lists with these members, and exchange those that differ."""
         return await unfinished_of(keys, self._compare)

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Annotated
 
 import msgspec
+from typing_extensions import override
 
 from caretrace.keys.encryption import open_link, signer_of_link
 from caretrace.protocol.codec import Form, Uint, Value
@@ -63,6 +64,7 @@ class LinkNotices(PatientFollower):
         self._linked: set[bytes] | None = None
         self._told = set[tuple[str, ProvenLink]]()
 
+    @override
     def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the files with a new link, and the linked ones with a new exclusion or a new holder."""
         yield from (event.patient for _, event in block.events("identity.link") if isinstance(event, IdentityLinked))
@@ -73,6 +75,7 @@ class LinkNotices(PatientFollower):
                 if (patient := getattr(event, "patient", b"")) in linked:
                     yield patient
 
+    @override
     async def keys_due(self) -> set[bytes]:
         """Return the unfinished files. After a start, add all with links, also those that earlier releases saw."""
         if self._linked is None:
@@ -95,6 +98,7 @@ class LinkNotices(PatientFollower):
         self._told = {each for each in self._told if each[0] != member}
         self.want(*self.pending, *(self._linked or ()))
 
+    @override
     async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
         """Pass on the links of these files. Return those of which a holder has not got them."""
         silent = set[str]()

@@ -10,6 +10,7 @@ from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
+from typing_extensions import override
 
 from caretrace.operations.patient_names import NameText
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value
@@ -110,6 +111,7 @@ class Namesakes(Follower[bytes]):
 
         self.want(*await in_thread(note))
 
+    @override
     async def keys_due(self) -> list[bytes]:
         """Return the files that a hospital has not compared yet, or of whose move it must learn."""
         return await in_thread(
@@ -121,6 +123,7 @@ class Namesakes(Follower[bytes]):
         """Ask a hospital at once when it is back."""
         self.want(*self.pending)
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Ask the hospitals about these files. Return those for which one has not answered."""
         silent = set[str]()

@@ -13,6 +13,7 @@ from hashlib import sha256
 from typing import NamedTuple
 
 import trio
+from typing_extensions import override
 
 from caretrace.operations.operation import OneLine
 from caretrace.protocol.codec import Bytes32, Bytes64, DecodeError, Form, MemberName, Uint, Value, encode
@@ -214,10 +215,12 @@ class Staff(Follower[str]):
         own = self._kept.get(self._custodian.member)
         return own.signed if own and own.content.time_ms > asked.held_ms else b""
 
+    @override
     async def keys_due(self) -> list[str]:
         """Return all other members: only they know whether their lists have changed."""
         return [member for member in MEMBER_NAMES.get(self._context.state) if member != self._custodian.member]
 
+    @override
     async def work(self, keys: Sequence[str]) -> list[str]:
         """Ask these members at once. Give up on those that have left the network."""
         state, silent = self._context.state, await unfinished_of(keys, self._ask)

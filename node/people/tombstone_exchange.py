@@ -9,6 +9,7 @@ from typing import Annotated
 
 import msgspec
 import trio
+from typing_extensions import override
 
 from caretrace.protocol.codec import Bytes32, Form, MemberName, Value
 from node.contracts.entries import MEMBER_NAMES, acts_for
@@ -78,10 +79,12 @@ class TombstoneExchange(Follower[str]):
         self._on_round = on_round
         self.has_asked_all = False
 
+    @override
     async def keys_due(self) -> list[str]:
         """Return all members. This member's own name stands for the end of a round."""
         return [*self._others(), self._context.member]
 
+    @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Compare with these members at once."""
         member, returned = self._context.member, list[bytes]()

@@ -12,6 +12,7 @@ from typing import Annotated
 import msgspec
 import trio
 from msgspec.structs import replace
+from typing_extensions import override
 
 from caretrace.protocol.codec import Bytes32, Bytes64, Form, MemberName, Uint, Value, encode
 from caretrace.protocol.declaring import StateReader
@@ -194,10 +195,12 @@ class Closures(Follower[str]):
         with trio.move_on_after(START_WAIT_S):
             await self._has_asked.wait()
 
+    @override
     async def keys_due(self) -> set[str]:
         """Return the members with which no exchange has ended since the start, or since the newest closure."""
         return {*self._others()} - self._informed
 
+    @override
     async def work(self, keys: Sequence[str]) -> list[str]:
         """Exchange closures with these members. One that is offline, or runs 0.6.0, is due again at the next scan."""
         due = {*keys} & await self.keys_due()

@@ -16,6 +16,7 @@ from typing import NamedTuple, Protocol
 
 import trio
 from msgspec.structs import replace
+from typing_extensions import override
 
 from caretrace.keys.encryption import SealError
 from caretrace.protocol.consent import Exclude, Revoke
@@ -149,6 +150,7 @@ class Erasures(Follower[bytes]):
         self.adopting: set[str] = set()
         """Predecessors whose backups are not taken in yet. Their erasures wait, because the keys are still there."""
 
+    @override
     def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
         """Find requests to erase, new copies and ended permissions in a block."""
         state = self._ledger.state
@@ -164,6 +166,7 @@ class Erasures(Follower[bytes]):
                     if rule is not None and rule.patient in self._copies:
                         yield rule.patient
 
+    @override
     async def keys_due(self) -> Iterable[bytes]:
         """Return the ledger's requests, and all patients of whom the store has a copy."""
         for number, record in enumerate(await in_thread(self._data_keys.copies, reads_only=True)):
@@ -178,6 +181,7 @@ class Erasures(Follower[bytes]):
         if entry is not None and not acts_for(self._custodian.member, entry.custodian, self._ledger.state):
             self._copies.setdefault(entry.patient, set()).add(record)
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Erase and answer. A key is unfinished until the ledger shows all its answers."""
         now_s = self._context.now_s()

@@ -15,6 +15,7 @@ from threading import Lock, RLock
 
 import msgspec
 from msgspec.structs import replace
+from typing_extensions import override
 
 from node.fhir.facts import Facts
 from node.records.record_identity import index_keys
@@ -200,6 +201,7 @@ class StoredIndex(FactIndex):
         """Whether the patient has no records with facts."""
         return not self._pages and not self._versions
 
+    @override
     def records(self, key: Key) -> list[str]:
         """Return the records under a key, in the order in which they got it."""
         hashed = _hashed(key) if self._pages else 0

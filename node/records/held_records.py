@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import trio
 from msgspec.structs import replace
+from typing_extensions import override
 
 from caretrace.keys.encryption import Location, SealError, decrypt_stream, sealed_size_bytes
 from caretrace.protocol.codec import Bytes32, DecodeError, Form, Uint, Value, encode
@@ -643,6 +644,7 @@ class RecordLinks(PatientFollower):
         records = chain(newest, partial(RECORDS.get, state), CHAIN_LENGTH_MAX)
         return any(member in serving_members(state, load_holders(state, *each)) for each in records)
 
+    @override
     def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients whose links a block may have changed, or made important."""
         state, transactions = self._context.state, block.transactions
@@ -659,6 +661,7 @@ class RecordLinks(PatientFollower):
             if denied is not None and (entry := RECORDS.get(state, denied)):
                 yield entry.patient
 
+    @override
     async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
         """Fetch the links of those patients of whom this member holds a record."""
         due = await in_thread(lambda: set(filter(self._follows, patients)), reads_only=True)

@@ -21,6 +21,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 from nacl.utils import random
+from typing_extensions import override
 
 from caretrace.keys.encryption import (
     LabelKeyFor,
@@ -208,6 +209,7 @@ class LabelKeys(Follower[bytes]):
             self._context.state, patient, self._context.now_s(), _tags_in_use(key), is_trusted=is_trusted
         )
 
+    @override
     def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients of erasures and of ended rules: one may have had a patient's last label."""
         for transaction in calls_of(block.transactions, RequestErasure, Revoke, EndExclusion):
@@ -221,11 +223,13 @@ class LabelKeys(Follower[bytes]):
         rule = CONSENTS.get(state, ending.consent if isinstance(ending, Revoke) else ending.exclusion)
         return set() if rule is None else {rule.patient}
 
+    @override
     async def keys_due(self) -> list[bytes]:
         """Return all patients with a key here, because rules also expire, and a backup may have restored keys."""
         self._uses = {patient: use for patient, use in self._uses.items() if self._context.now_s() <= use.until_s}
         return await in_thread(self._data_keys.labelled_patients)
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Destroy the keys of these patients that are no longer needed. Retry those with pending labels."""
         return [patient for patient in keys if not await self._is_settled(patient)]

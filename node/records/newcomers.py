@@ -6,6 +6,8 @@ The node fetches them from the earlier hospital at once, because that hospital m
 import logging
 from collections.abc import Iterator, Sequence
 
+from typing_extensions import override
+
 from caretrace.protocol.people import PatientMoved
 from node.member.context import MemberContext
 from node.member.followers import CommittedBlock
@@ -31,12 +33,14 @@ class Newcomers(PatientFollower):
         self._labels = labels
         self._key_boxes = key_boxes
 
+    @override
     def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients who have chosen this hospital in a block."""
         for call, event in block.events("identity.choose_member"):
             if isinstance(event, PatientMoved) and call.body.payer == self._context.member:
                 yield event.patient
 
+    @override
     async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
         """Fetch the keys of these patients."""
         return [patient for patient in patients if not await self._fetch(patient)]

@@ -13,6 +13,7 @@ from functools import partial
 import msgspec
 import trio
 from msgspec.structs import replace
+from typing_extensions import override
 
 from caretrace.protocol.codec import Value
 from caretrace.protocol.declaring import DECLARED
@@ -188,6 +189,7 @@ class Registrations(Follower[bytes]):
                 if owed.refusal:
                     await self._give_up(key)
 
+    @override
     def keys_in(self, block: CommittedBlock) -> Iterable[bytes]:
         """Return the registrations that a block has decided."""
         known = self._by_transaction
@@ -197,6 +199,7 @@ class Registrations(Follower[bytes]):
             self._transactions.pop(record, None)
         return keys
 
+    @override
     async def keys_due(self) -> Iterable[bytes]:
         """Return all stored registrations, also those that came with an adoption."""
         for key, owed in (await in_thread(self._load)).items():
@@ -205,6 +208,7 @@ class Registrations(Follower[bytes]):
                 self._note(key, owed)
         return tuple(self._owed)
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Settle what the ledger has decided, and submit the rest, oldest first."""
         height, may_submit = self._context.ledger.head.height, True

@@ -12,6 +12,8 @@ from contextlib import suppress
 from itertools import islice
 from pathlib import Path
 
+from typing_extensions import override
+
 from caretrace.keys.encryption import SealError
 from caretrace.keys.private_file import write_private
 from caretrace.protocol.ids import IdKind
@@ -95,15 +97,18 @@ class Sampling(Follower[bytes]):
             self._damaged.discard(record)
             self.want(record)
 
+    @override
     def keys_in(self, block: CommittedBlock) -> Iterable[bytes]:
         """Note this member's new records for the next round."""
         self._newest.extend(self._own_records(block.transactions))
         return ()
 
+    @override
     async def keys_due(self) -> Iterable[bytes]:
         """Return a round."""
         return (ROUND,)
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Check these records, and do a round if it is due."""
         await in_thread(self._vault.check, reads_only=True)

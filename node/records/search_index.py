@@ -17,6 +17,7 @@ from zlib import crc32
 import msgspec
 import trio
 from msgspec.structs import replace
+from typing_extensions import override
 
 from caretrace.keys.encryption import BlobError, SealError
 from caretrace.protocol.ids import IdKind
@@ -246,16 +247,19 @@ class SearchIndex(Follower[bytes]):
 
     # --- Writing ------------------------------------------------------------------------------------------------------
 
+    @override
     def keys_in(self, block: CommittedBlock) -> Iterator[bytes]:
         """Yield the patients for whom this member has filed records."""
         for each in calls_of(block.transactions, RegisterRecord, RegisterRecordOfKinds, RegisterRecords):
             if each.body.payer == self._context.member:
                 yield each.arguments.patient
 
+    @override
     async def keys_due(self) -> Iterable[bytes]:
         """Ask for one pass over all patients after an upgrade, a restoration or a merger."""
         return () if await in_thread(self._store.note, _NOTE, reads_only=True) == self._origin() else (_EVERYBODY,)
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Complete and store the lines of these patients."""
         origin, is_pass = self._origin(), _EVERYBODY in keys

@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice
 
 import trio
+from typing_extensions import override
 
 from caretrace.protocol.record import DestroyedRecord
 from caretrace.protocol.transaction import Transaction, calls_of
@@ -47,11 +48,13 @@ class StoreMigration(Follower[str]):
         self._moved = 0
         self.warning = ""
 
+    @override
     async def keys_due(self) -> Iterable[str]:
         """Return the one key. The files that are left are the progress."""
         return ("files",)
 
-    async def work(self, keys: Sequence[str]) -> Iterable[str]:  # noqa: ARG002
+    @override
+    async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Move all files, in steps."""
         try:
             while count := await in_thread(self._migration.step):
@@ -97,14 +100,17 @@ class StaleKeys(Follower[bytes]):
         self._on_copies = on_copies
         self._has_caught_up = False
 
+    @override
     def keys_in(self, block: CommittedBlock) -> Iterable[bytes]:
         """Return the records whose destruction this member has confirmed: its store may be older than that."""
         return _destroyed(each for each in block.transactions if each.body.payer == self._context.member)
 
+    @override
     async def keys_due(self) -> Iterable[bytes]:
         """Return a round. All other keys are records."""
         return (_ROUND,)
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> Iterable[bytes]:
         """Check these records. A round checks what has happened since the height that the store has noted."""
         store, ledger = self._data_keys.store, self._context.ledger

@@ -13,6 +13,7 @@ from typing import Annotated, Any, NamedTuple, TypeVar
 
 import msgspec
 import trio
+from typing_extensions import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value
 from caretrace.protocol.declaring import StateReader
@@ -342,6 +343,7 @@ class Counting(SingleJob):
         self._least = least
         self._counted: object = None
 
+    @override
     async def do(self) -> bool:
         """Count if there are new rules or studies."""
         state = self._context.state

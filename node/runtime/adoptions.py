@@ -14,6 +14,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from typing_extensions import override
+
 from caretrace.keys.did import is_did
 from caretrace.keys.keyfile import public_key
 from caretrace.protocol.codec import DecodeError
@@ -94,11 +96,13 @@ class Adoptions(Follower[str]):
         self._parts.erasures.adopting |= self._waiting().keys()
         self.rescan()
 
+    @override
     async def keys_due(self) -> Iterable[str]:
         """Return the one key: the folder of the adopted backups says what is due."""
         return ("backups",)
 
-    async def work(self, keys: Sequence[str]) -> Iterable[str]:  # noqa: ARG002
+    @override
+    async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Take in what is due. After a succession, all followers look for the work that has come with it."""
         predecessors = self._predecessors
         if await self.take_in() or predecessors != self._known_predecessors:

@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 import trio
+from typing_extensions import override
 
 from node.access_log.login_journal import seal_journals, unseal_journals
 from node.access_log.seals import OwnLog
@@ -53,10 +54,12 @@ class Encryption(Follower[str]):
         """Why something is not encrypted yet; empty unless it has failed."""
         return next(iter(self._failures.values()), "")
 
+    @override
     async def keys_due(self) -> Iterable[str]:
         """Return all parts of a home that may have such files."""
         return (*self._small, self._home.logins_folder.name, "own_log")
 
+    @override
     async def work(self, keys: Sequence[str]) -> Iterable[str]:
         """Convert these parts. Return those that must wait."""
         unfinished = []

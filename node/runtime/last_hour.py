@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 import trio
 from msgspec import UNSET
+from typing_extensions import override
 
 from caretrace.answers.network import LastHour, NetworkEvent, Sample
 from caretrace.protocol.block import OUTCOME, Event
@@ -139,6 +140,7 @@ class Sampler(SingleJob):
         self._recorder = recorder
         self._observe = observe
 
+    @override
     async def do(self) -> bool:
         """Look once."""
         self._recorder.on_observation(self._observe())

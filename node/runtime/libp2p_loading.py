@@ -4,6 +4,8 @@ import sys
 from importlib import import_module
 from types import ModuleType
 
+from typing_extensions import override
+
 # With these HTTP clients, libp2p would request certificates. They take 10 MB of memory.
 _UNUSED = ("httpx", "requests")
 
@@ -11,6 +13,7 @@ _UNUSED = ("httpx", "requests")
 class _LoadedWhenUsed(ModuleType):
     """Stands for a module until somebody reads an attribute of it."""
 
+    @override
     def __getattr__(self, name: str) -> object:
         self.step_aside()
         return getattr(import_module(self.__name__), name)

@@ -12,6 +12,8 @@ import sys
 import time
 from collections.abc import Mapping
 
+from typing_extensions import override
+
 JOURNAL = "/run/systemd/journal/socket"
 _STANDARD_ERROR = 2
 _PRIORITIES = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}
@@ -25,7 +27,8 @@ class _Lines(logging.Formatter):
     def __init__(self) -> None:
         super().__init__("%(asctime)s.%(msecs)03dZ %(levelname)-7s %(name)s: %(message)s", "%Y-%m-%dT%H:%M:%S")
 
-    def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802 - logging names it so
+    @override
+    def formatMessage(self, record: logging.LogRecord) -> str:
         """Write the line. Text from a peer in it must not start another line, or move a terminal's cursor."""
         record.message = _on_one_line(record.message)
         return super().formatMessage(record)
@@ -40,6 +43,7 @@ class _Json(logging.Formatter):
 
     converter = staticmethod(time.gmtime)
 
+    @override
     def format(self, record: logging.LogRecord) -> str:
         fields = {
             "time": self.formatTime(record, "%Y-%m-%dT%H:%M:%SZ"),
@@ -69,6 +73,7 @@ class Journal(logging.StreamHandler):  # type: ignore[type-arg]
             self._socket.close()
             raise
 
+    @override
     def emit(self, record: logging.LogRecord) -> None:
         """Send one record. The length precedes each field, so that no value can start another field."""
         try:
@@ -76,6 +81,7 @@ class Journal(logging.StreamHandler):  # type: ignore[type-arg]
         except (OSError, TypeError, ValueError):
             super().emit(record)
 
+    @override
     def close(self) -> None:
         """Close the connection."""
         self._socket.close()

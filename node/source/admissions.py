@@ -10,6 +10,7 @@ from shlex import quote
 from weakref import WeakValueDictionary
 
 import trio
+from typing_extensions import override
 
 from caretrace.keys.did import encode_did
 from caretrace.protocol.codec import Value
@@ -305,6 +306,7 @@ class ProblemExpiry(SingleJob):
         super().__init__(context)
         self._progress, self._numbers, self._lasting = progress, numbers, lasting
 
+    @override
     async def do(self) -> bool:
         """Look at each problem that has no patient."""
         await in_thread(self._progress.histories.expire, self._context.wall_ms())

@@ -3,6 +3,8 @@
 import heapq
 from collections.abc import Iterable, Sequence
 
+from typing_extensions import override
+
 from node.member.context import MemberContext
 from node.member.followers import CommittedBlock, Follower, unfinished_of
 from node.member.patient_follower import PatientFollower
@@ -57,10 +59,12 @@ class WholeFiles(PatientFollower):
         super().__init__(context, data_keys)
         self.turns = Turns(self, pulls, FILES_AT_ONCE)
 
+    @override
     def keys_in(self, block: CommittedBlock) -> list[bytes]:
         """Return the patients of new occasions."""
         return occasions_in(block)
 
+    @override
     async def work_for(self, patients: Sequence[bytes]) -> list[bytes]:
         """Copy the next files."""
         return await self.turns.take(patients)
@@ -76,14 +80,17 @@ class FirstFacts(Follower[bytes]):
         super().__init__(context)
         self._pulls, self._files = pulls, files
 
+    @override
     def keys_in(self, block: CommittedBlock) -> list[bytes]:
         """Return the patients of new emergencies."""
         return emergencies_in(block)
 
+    @override
     async def keys_due(self) -> Iterable[bytes]:
         """Return nothing: ``WholeFiles`` finds what a node has missed, and a search makes it urgent again."""
         return ()
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Copy the next type of each patient. So a second emergency waits for one search, not for four."""
         self._files.turns.urgent.update(keys)
@@ -112,6 +119,7 @@ class Refreshes(Follower[bytes]):
         self._pulls, self._progress, self._ehr, self._system = pulls, progress, ehr, system
         self._turns = Turns(self, pulls, REFRESHES_AT_ONCE)
 
+    @override
     async def keys_due(self) -> list[bytes]:
         """Return the files that were last compared ``refresh_minutes`` ago, or have news."""
         if self._ehr.outage or self._context.wall_ms() - self._ehr.answered_ms >= CHECK_S * 1000 / 2:
@@ -125,6 +133,7 @@ class Refreshes(Follower[bytes]):
         # A file whose consents open only some types always lacks the others.
         return [patient for patient in old if await self._pulls.due(patient) != []]
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Compare the next files."""
         return await self._turns.take(keys)

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 import trio
+from typing_extensions import override
 
 from node.member.context import MemberContext
 from node.member.followers import SingleJob
@@ -89,11 +90,13 @@ class Rereads(SingleJob):
         reread = self._rereads.get(patient)
         return reread is not None and reread.ended.is_set() and reread.has_failed
 
+    @override
     def delay_s(self) -> float:
         """Return how long the oldest open request has waited."""
         now_ms = self._context.wall_ms()
         return max([0, *(now_ms - each.began_ms for each in self._rereads.values() if not each.ended_ms)]) / 1000
 
+    @override
     async def do(self) -> bool:
         """Read the files that wait, and those that are wanted meanwhile."""
         async with trio.open_nursery() as nursery:

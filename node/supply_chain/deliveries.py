@@ -10,6 +10,7 @@ from typing import Annotated, Any
 
 import msgspec
 import trio
+from typing_extensions import override
 
 from caretrace.protocol.codec import Bytes32, Form, Uint, Value, encode
 from caretrace.protocol.product import (
@@ -118,14 +119,17 @@ class Deliveries(Follower[bytes]):
         ]
         self._book.note_terms([EarlierShipment(delivery.shipment, delivery.terms), *earlier])
 
+    @override
     def keys_in(self, block: CommittedBlock) -> list[bytes]:
         """Return the new shipments. The ledger does not say which of them are this member's."""
         return [derived_id(each.id) for each in calls_of(block.transactions, Ship, SendBack)]
 
+    @override
     async def keys_due(self) -> list[bytes]:
         """Return the subjects of all stored messages."""
         return [each.subject for each in self._book.outgoing()]
 
+    @override
     async def work(self, keys: Sequence[bytes]) -> list[bytes]:
         """Send the stored messages about these subjects."""
         subjects, unfinished = set(keys), []

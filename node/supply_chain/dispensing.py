@@ -7,6 +7,7 @@ from collections.abc import Sequence
 import trio
 from msgspec.structs import replace
 from nacl.utils import random
+from typing_extensions import override
 
 from caretrace.protocol.codec import tagged_digest
 from caretrace.protocol.product import (
@@ -401,10 +402,12 @@ class Handovers(Follower[Unit]):
         dispensed = UNITS.get(self._context.state, unit_id(*unit)).dispensed
         return dispensed.transaction if dispensed is not None and self._book.is_own(dispensed.holder) else None
 
+    @override
     async def keys_due(self) -> list[Unit]:
         """Return the packs that were given out while cut off, and that the ledger has neither accepted nor refused."""
         return [Unit(each.series, each.number) for each in self._book.unreported() if each.refusal is None]
 
+    @override
     async def work(self, keys: Sequence[Unit]) -> set[Unit]:
         """Report the packs. A refused pack stays in the book, with the reason."""
         for unit in keys:

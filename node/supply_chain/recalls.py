@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import trio
+from typing_extensions import override
 
 from caretrace.protocol.block import Event
 from caretrace.protocol.codec import encode
@@ -65,6 +66,7 @@ class RecallReports(Follower[bytes | Event]):
         self._stock = stock
         self._deliveries = deliveries
 
+    @override
     def keys_in(self, block: CommittedBlock) -> Iterator[Event]:
         """Yield the recalls, and the events that may have moved recalled packs."""
         for call, event in block.events("product."):
@@ -73,10 +75,12 @@ class RecallReports(Follower[bytes | Event]):
             if is_late or isinstance(event, Movement | LotRecalled | UnusableDispensed):
                 yield event
 
+    @override
     async def keys_due(self) -> list[bytes]:
         """Return the lots that this member has packs of, or has reported about."""
         return list(await trio.to_thread.run_sync(self._series_by_lot))
 
+    @override
     async def work(self, keys: Sequence[bytes | Event]) -> tuple[()]:
         """Store the reports that have changed, for ``deliveries``."""
         self._deliveries.want(*await trio.to_thread.run_sync(lambda: list(self._renew(keys))))
@@ -220,16 +224,19 @@ class RecallAnswers(Follower[Recall | MissedPeriod]):
         self._book = book
         self._answered_before_ms = book.answered_ms or 0
 
+    @override
     def keys_in(self, block: CommittedBlock) -> list[Recall]:
         """Return the recalls of a block, unless a node with a new or older ledger executes it again."""
         time_ms = block.header.time_ms
         events = block.events("product.") if time_ms > self._answered_before_ms else ()
         return [Recall(event, time_ms) for _, event in events if isinstance(event, LotRecalled)]
 
+    @override
     async def keys_due(self) -> list[MissedPeriod]:
         """Return the periods that this node or a predecessor has missed."""
         return await trio.to_thread.run_sync(self._book.missed_periods, self._context.ledger.head.header.time_ms)
 
+    @override
     async def work(self, keys: Sequence[Recall | MissedPeriod]) -> list[MissedPeriod]:
         """Answer the recalls. A period is unfinished while its blocks are missing."""
         unfinished = [key for key in keys if isinstance(key, MissedPeriod) and not await self._search(key)]

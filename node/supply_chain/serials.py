@@ -15,6 +15,7 @@ from typing import Annotated, NamedTuple
 import msgspec
 import trio
 from msgspec import json
+from typing_extensions import override
 
 from caretrace.merkle import list_tree
 from caretrace.protocol.codec import Form, encode
@@ -270,10 +271,12 @@ class Lists(Follower[str]):
         log.debug("gave %s %d serial numbers", peer, len(serials))
         return serials or None
 
+    @override
     def keys_in(self, block: CommittedBlock) -> list[str]:
         """Return the GTINs of the products that have new packs."""
         return [event.gtin for _, event in block.events("product.commission") if isinstance(event, UnitsCommissioned)]
 
+    @override
     async def keys_due(self) -> list[str]:
         """Return the known products that have unread calls in the stored blocks.
 
@@ -283,6 +286,7 @@ class Lists(Follower[str]):
             lambda: [gtin for gtin in self._serials.products() if self._unread(gtin, limit=1)]
         )
 
+    @override
     async def work(self, keys: Sequence[str]) -> list[str]:
         """Fetch the missing lists that the stored blocks name."""
         await trio.to_thread.run_sync(self._serials.note_products, keys)

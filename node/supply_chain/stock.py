@@ -14,6 +14,7 @@ from typing import Annotated, Any, NamedTuple
 
 import msgspec
 from nacl.utils import random
+from typing_extensions import override
 
 from caretrace.answers.product import Product
 from caretrace.keys.encryption import SealError, open_at_rest, seal_at_rest
@@ -629,6 +630,7 @@ class Pack(NamedTuple):
     lot: str | None = None
     expiry: str | None = None
 
+    @override
     def __str__(self) -> str:
         if not is_placeholder(self.serial):
             return f"pack {self.serial}"

@@ -12,6 +12,7 @@ from typing import Annotated
 
 import msgspec
 from nacl.utils import random
+from typing_extensions import override
 
 from caretrace.keys.encryption import (
     BLOB_ID_BYTES,
@@ -66,6 +67,7 @@ class SealedRows(SecretRows):
         super().__init__(store, kind)
         self._seals = seals
 
+    @override
     def get(self, name: bytes) -> bytes | None:
         """Return a content; None if there is none.
 
@@ -75,10 +77,12 @@ class SealedRows(SecretRows):
         sealed = super().get(name)
         return None if sealed is None else self._open(name, sealed)
 
+    @override
     def put(self, name: bytes, content: bytes) -> None:
         """Store a content. An earlier one is destroyed within a minute."""
         super().put(name, self._seals.seal(content, name))
 
+    @override
     def items(self) -> Iterator[tuple[bytes, bytes]]:
         """Yield all names and contents, in no order. Those that do not open are logged and left out."""
         for name, sealed in super().items():

@@ -13,6 +13,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from typing_extensions import override
+
 from caretrace.keys.private_file import write_private
 from node.config import Config, Home
 from node.vault.errors import DiskMissingError
@@ -99,36 +101,43 @@ class MountedFolder(Folder):
             if error.errno != errno.EROFS:
                 raise
 
+    @override
     def begin(self, name: str) -> FileWriter:
         """Begin a file of any length."""
         with self._mounted():
             return super().begin(name)
 
+    @override
     def read(self, name: str, offset: int, length_max: int) -> bytes:
         """Return up to ``length_max`` bytes from ``offset``; fewer only at the file's end."""
         with self._mounted():
             return super().read(name, offset, length_max)
 
+    @override
     def size_bytes(self, name: str) -> int:
         """Return a file's length."""
         with self._mounted():
             return super().size_bytes(name)
 
+    @override
     def remove(self, name: str) -> None:
         """Remove a file durably. It is no error if the file is already gone."""
         with self._mounted():
             super().remove(name)
 
+    @override
     def names(self) -> list[str]:
         """Return the names of all complete files except the marker, sorted."""
         with self._mounted():
             return [name for name in super().names() if name != MARKER]
 
+    @override
     def check(self) -> None:
         """Check that files can be read and written here."""
         with self._mounted():
             super().check()
 
+    @override
     def require(self) -> None:
         """Raise ``DiskMissingError`` if the disk is missing."""
         self._mount.require()

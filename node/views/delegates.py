@@ -7,6 +7,7 @@ a rule that could name the topic.
 from dataclasses import dataclass
 
 from msgspec.structs import replace
+from typing_extensions import override
 
 from caretrace.protocol.block import Event, Outcome, single_outcomes
 from caretrace.protocol.consent import ALWAYS, ConsentGranted, ExclusionSet, Provision
@@ -80,11 +81,13 @@ class DelegateViewer(Viewer):
     delegate: ExcludedDelegate
     records: frozenset[bytes]
 
-    def sees(self, state: StateReader, kind: str, raw: bytes) -> bool:  # noqa: ARG002 - as in Viewer
+    @override
+    def sees(self, state: StateReader, kind: str, raw: bytes) -> bool:
         """Return False: the delegate sees no trail unfiltered."""
         return False
 
-    def sees_outcome(self, ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> bool:  # noqa: ARG002
+    @override
+    def sees_outcome(self, ledger: LedgerReader, height: int, index: int, outcome: Outcome) -> bool:
         """Tell whether the delegate may see every line of an outcome."""
         return all(self.sees_line(ledger.state, each) for each in single_outcomes(outcome))
 

@@ -17,6 +17,7 @@ from hmac import compare_digest
 from pathlib import Path
 
 import msgspec
+from typing_extensions import override
 
 from caretrace.client.errors import CareTraceError
 from caretrace.client.http import Connection, DistantConnection, Node
@@ -56,6 +57,7 @@ class _TourRelay(Relay):
         self.tour = tour
         self.session = tour.state.session
 
+    @override
     def use_code(self, code: str) -> bool:
         return compare_digest(code.encode(), self.tour.state.code.encode())
 
@@ -90,6 +92,7 @@ class _Page(_TourRelay):
 class _PageRequest(_FileRequest):
     server: _Page
 
+    @override
     def serve(self) -> None:
         if self.command == "POST" and self.path.startswith("/tour/"):
             self._begin(self.path.removeprefix("/tour/"))
@@ -123,6 +126,7 @@ class _PublicPort(Node):
         super().__init__(place.name, Path(place.http), _TIMEOUT_S)
         self._port = int(place.http.rpartition(":")[2])
 
+    @override
     def _connection(self, timeout_s: float) -> Connection:
         return DistantConnection(HOST, self._port, timeout_s, is_encrypted=False)
 
@@ -139,6 +143,7 @@ class _Door(_TourRelay):
 class _DoorRequest(_FileRequest):
     server: _Door
 
+    @override
     def serve(self) -> None:
         path = self.path.partition("?")[0]
         if path == "/":
@@ -152,6 +157,7 @@ class _DoorRequest(_FileRequest):
         else:
             super().serve()
 
+    @override
     def headers_for_node(self) -> dict[str, str]:
         signed = {name: value for name in _SIGNED_HEADERS if (value := self.headers.get(name))}
         return self.sent_on() | signed

@@ -12,6 +12,7 @@ from typing import get_args
 
 import click
 import msgspec
+from typing_extensions import override
 
 from caretrace.answers.emergency import Emergency
 from caretrace.answers.fields import Omittable
@@ -89,6 +90,7 @@ _KINDS = _kinds()
 class _Kinds(click.ParamType[frozenset[str]]):
     name = "KINDS"
 
+    @override
     def convert(
         self, value: str | frozenset[str], param: click.Parameter | None, ctx: click.Context | None
     ) -> frozenset[str]:
